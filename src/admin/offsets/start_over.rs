@@ -34,7 +34,8 @@ pub(crate) async fn verify_start_over(
     slot_owner::verify_before_discarding(worker, source, session).await?;
     let (following, earlier) =
         recall_tables(session, worker, source, ReadEnd::HighWatermark).await?;
-    let losses = earlier.losses(session, &following, route_table).await?;
+    let losses = earlier.losses_before_reset(session, &following, route_table);
+    let losses = losses.await?;
     let mut problems = Vec::from_iter(losses.iter().map(LostRestriction::without_reset));
     problems.sort();
     problems.dedup();

@@ -202,6 +202,13 @@ impl Queue {
         let guarded = comparison.losses.iter().filter(|it| it.stops_connector());
         self.guarded = guarded.map(|loss| loss.sender).collect();
         self.known = comparison.known;
+        // Their snapshots fail now, and start again once the file has decided on the table.
+        let interrupted = self
+            .work
+            .jobs
+            .select(|job| job.oids().find(|oid| self.guarded.contains(oid)));
+        self.known
+            .forget(&interrupted.into_iter().map(|(_, oid)| oid).collect());
         self.listed_oids = self.known.oids();
         let mut discovery = Discovery {
             must_be_stored: self.encode_known(),

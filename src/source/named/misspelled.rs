@@ -68,10 +68,12 @@ impl UnmatchedRule {
     }
 
     /// Returns the nearest of a table's `columns`, if the entry names one of its `tables` or that column is similar.
+    /// No rule can hide one of the `keys`, so only a similar name points to those.
     pub(in crate::source) fn meant_column<'c>(
         &self,
         tables: &[String],
         columns: &[&'c str],
+        keys: &[&str],
     ) -> Option<&'c str> {
         let plain = self.text.replace(r"\.", ".").replace("[.]", ".");
         let (table, column) = split_last_name(&plain);
@@ -82,15 +84,22 @@ impl UnmatchedRule {
             let distances = words.iter().map(|word| strsim::osa_distance(word, &name));
             distances.min().unwrap_or(usize::MAX)
         };
-        let nearest = columns.iter().min_by_key(|name| distance(name))?;
         // Short names such as `id` and `ip` are similar by chance.
-        let tolerance = match simplified(nearest).chars().count() {
+        let tolerance = |name: &str| match simplified(name).chars().count() {
             0..3 => 0,
             3..8 => 1,
             _ => 2,
         };
         let names_table = Pattern::new(table).is_ok_and(|it| it.spells_table(tables));
-        (names_table || distance(nearest) <= tolerance).then_some(nearest)
+        let may_be_meant = |name: &&str| {
+            distance(name) <= tolerance(name) || (names_table && !keys.contains(name))
+        };
+        let candidates = columns.iter().copied().filter(may_be_meant);
+        candidates.min_by_key(|name| distance(name))
+    }
+
+    pub(in crate::source) fn is_entry(&self, pattern: &Pattern) -> bool {
+        self.text == pattern.as_str()
     }
 
     /// `nearest` is the `schema.table.column` that the entry may be meant for.

@@ -158,7 +158,9 @@ fn a_default_that_fills_existing_rows_is_logged_once() {
     scene.kafka.create_topics(&topics, &[]);
     let connector = connector(&scene)
         .set("table.include.list", "public.(orders|parts|items)")
-        .set("column.exclude.list", "public.orders.hidden");
+        .set("column.exclude.list", "public.orders.hidden")
+        .set("column.rule.absent.list", "public.orders.hidden")
+        .set("column.rule.mismatch.accept.list", "public[.]orders[.].*");
     start(&scene, &connector).stop();
     scene.sql(
         "alter table orders add constant int default 7, add hidden int default 7, add later int;
@@ -214,9 +216,19 @@ fn tables_that_share_a_topic_are_named_also_when_one_appears_later() {
     walpost.stop();
 }
 
+#[track_caller]
+fn assert_keeps_column_list(advice: &str) {
+    let with_list = advice.matches(r#"ADD TABLE ONLY "public"."listed" ("id")"#);
+    assert_eq!(
+        advice.matches("ADD TABLE").count(),
+        with_list.count(),
+        "{advice}"
+    );
+}
+
 #[test]
-fn check_names_a_lost_restriction_and_has_no_statement_that_adds_the_table() {
-    const NOT_ADDED: &str = "public.listed has lost the column list";
+fn check_names_a_lost_restriction_and_has_no_statement_that_exposes_the_table() {
+    const NOT_ADDED: &str = "column public.listed.ssn is no longer hidden";
     let mut scene = Scene::bare("check_lost", Postgres::at_least(15, &[]), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(&format!(
@@ -226,14 +238,15 @@ fn check_names_a_lost_restriction_and_has_no_statement_that_adds_the_table() {
     ));
     let connector = connector(&scene)
         .without("table.include.list")
-        .set("column.exclude.list", "public.item.ssn");
+        .set("column.exclude.list", "public.item.ssn")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     scene.sql(
         "drop table listed; create table listed (id int primary key, ssn text);
          alter table item rename to old",
     );
     let checked = check(&scene, &connector).expect(0);
-    assert!(!checked.text().contains("ADD TABLE"), "{checked:#?}");
+    assert_keeps_column_list(&checked.text());
     let report = run_files(
         &["check", "--format", "json"],
         &scene.worker(),
@@ -241,7 +254,7 @@ fn check_names_a_lost_restriction_and_has_no_statement_that_adds_the_table() {
     )
     .json();
     let mut walpost = start(&scene, &connector);
-    for text in [NOT_ADDED, "public.old has lost the rule for column ssn"] {
+    for text in [NOT_ADDED, "column public.old.ssn is no longer hidden"] {
         let line = line(&checked, text);
         assert!(line.starts_with("WARN"), "{line}");
         let mut findings = report["checks"].as_array().unwrap().iter();
@@ -257,10 +270,10 @@ fn check_names_a_lost_restriction_and_has_no_statement_that_adds_the_table() {
         .set("publication.autocreate.mode", "disabled")
         .set("table.include.list", "public.listed");
     let checked = check(&scene, &manual).expect(2).says(&[NOT_ADDED]);
-    assert!(!checked.text().contains("ADD TABLE"), "{checked:#?}");
+    assert_keeps_column_list(&checked.text());
     let mut walpost = spawn(&scene, &manual);
     walpost.expect_exit(2, &[NOT_ADDED]);
-    assert!(!walpost.log().contains("ADD TABLE"), "{}", walpost.log());
+    assert_keeps_column_list(&walpost.log().replace('\\', ""));
 }
 
 #[test]
@@ -292,12 +305,7 @@ fn every_start_logs_each_warning_of_check_about_records() {
         .filter(|finding| finding["subject"] == "records" && finding["result"] == "warn")
         .map(|finding| finding["message"].as_str().unwrap())
         .collect();
-    for text in [
-        "outside the replica identity",
-        "is deferrable",
-        "null key",
-        "hidden column",
-    ] {
+    for text in ["outside the replica identity", "is deferrable", "null key"] {
         assert!(
             warnings.iter().any(|warning| warning.contains(text)),
             "{text}: {report:#}"

@@ -212,7 +212,8 @@ fn citext_is_masked_and_a_rule_without_effect_is_named() {
     create_topics(&scene, &["item"]);
     let connector = hiding(&scene)
         .set("column.mask.with.3.chars", "public.item.(card|extra|note)")
-        .set("column.truncate.to.2.chars", "public.item.note");
+        .set("column.truncate.to.2.chars", "public.item.note")
+        .set("column.rule.mismatch.strategy", "warn");
     let mut walpost = start(&scene, &connector);
     assert_eq!(rows(&scene, "item")[0]["card"], "***");
     let warnings = [
@@ -244,7 +245,9 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
          insert into item values (4, 'marker', 'marker')",
     );
     create_topics(&scene, &["item_b", "old"]);
-    let connector = hiding(&scene).set("column.exclude.list", "public.(item|orders).ssn");
+    let connector = hiding(&scene)
+        .set("column.exclude.list", "public.(item|orders).ssn")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     scene.sql("alter table orders rename to old; alter table item detach partition item_b");
     // Only its exact name selects a detached partition.
@@ -252,7 +255,7 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
     // The second start has only the offset of the first.
     for _ in 0..2 {
         let mut walpost = start(&scene, &connector);
-        wait_attention(&mut walpost, "public.old has lost the rule for column ssn");
+        wait_attention(&mut walpost, "column public.old.ssn is no longer hidden");
         wait_attention(
             &mut walpost,
             "item_b of public.item, so walpost does not add it",
@@ -301,7 +304,9 @@ fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
          create publication {name} for table listed (id), filtered where (id > 1)"
     ));
     create_topics(&scene, &["listed", "filtered"]);
-    let connector = connector(&scene).without("table.include.list");
+    let connector = connector(&scene)
+        .without("table.include.list")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     scene.sql(
         "drop table listed, filtered;
@@ -309,8 +314,8 @@ fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
          create table filtered (id int primary key); insert into filtered values (1), (2)",
     );
     let mut walpost = start(&scene, &connector);
-    wait_attention(&mut walpost, "public.listed has lost the column list");
-    wait_attention(&mut walpost, "public.filtered has lost the row filter");
+    wait_attention(&mut walpost, "column public.listed.ssn is no longer hidden");
+    wait_attention(&mut walpost, "public.filtered has lost its row filter");
     assert_eq!(
         scene.number("select count(*) from pg_publication_rel"),
         Some(0)
@@ -322,7 +327,10 @@ fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
     ));
     let mut walpost = start(&scene, &connector);
     assert_eq!(summary(tail(&scene, "filtered").exactly(1)), "r2");
-    wait_attention(&mut walpost, "public.listed, so walpost takes no snapshot");
+    wait_attention(
+        &mut walpost,
+        "public.listed.ssn is no longer hidden, so walpost takes no snapshot",
+    );
     assert_eq!(summary(tail(&scene, "listed").complete()), "");
     walpost.stop();
 }
@@ -340,15 +348,16 @@ fn a_new_slot_and_publication_leave_out_what_has_lost_a_restriction() {
     create_topics(&scene, &["orders", "filtered", "item"]);
     let connector = hiding(&scene)
         .set("publication.autocreate.mode", "filtered")
-        .set("snapshot.mode", "when_needed");
+        .set("snapshot.mode", "when_needed")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     scene.drop_slot();
     scene.sql(&format!(
         "drop publication {name}; alter table item rename ssn to tax"
     ));
     let mut walpost = start(&scene, &connector);
-    wait_attention(&mut walpost, "public.filtered has lost the row filter");
-    wait_attention(&mut walpost, "the rule for column tax (formerly ssn)");
+    wait_attention(&mut walpost, "public.filtered has lost its row filter");
+    wait_attention(&mut walpost, "column public.item.tax was hidden as ssn");
     scene.sql(
         "insert into filtered values (0); insert into item values (2, 'marker');
          insert into orders values (2)",
@@ -402,7 +411,8 @@ fn dropped_subpartitions_keep_the_rules_and_a_renamed_table_its_exclusion() {
     create_topics(&scene, &["item_c_7", "item_c_8", "renamed"]);
     let connector = hiding(&scene)
         .set("publication.autocreate.mode", "disabled")
-        .set("table.exclude.list", "public.secrets");
+        .set("table.exclude.list", "public.secrets")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     scene.sql(
         "create table item_c_8 partition of item_c for values in (8);
@@ -447,25 +457,36 @@ fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_ro
     let connector = hiding(&scene);
     start(&scene, &connector).stop();
     UNSEEN.iter().for_each(|statement| scene.sql(statement));
-    // The second start has only the offset of the first.
-    for _ in 0..2 {
-        let mut walpost = start(&scene, &connector);
-        for table in ["item_c", "item_d_8"] {
-            let text = format!("public.{table} may be a detached partition");
-            wait_attention(&mut walpost, &text);
-        }
-        for table in ["copied", "defaults"] {
-            let event = json(&tail(&scene, table).at_least(1)[0].value);
-            assert_eq!(event["after"]["ssn"], "a", "{table}");
-        }
-        for (table, id) in [("item_c", 7), ("item_d_8", 8), ("item_e", 9)] {
-            assert_eq!(rows(&scene, table), [masked(id)], "{table}");
-        }
-        walpost.stop();
-    }
+    // Nothing tells a detached partition from a copy of its root.
+    let undecided = ["item_c", "item_d", "copied"].map(|it| format!("public.{it}.ssn"));
+    let undecided = undecided.each_ref().map(String::as_str);
+    Walpost::start(&scene.worker(), &[&connector]).expect_exit(2, &undecided);
     let preview = run_files(&["preview"], &scene.worker(), &[&connector]).expect(0);
     assert!(!preview.stdout.contains("marker"), "{preview:?}");
-    preview.says(&["public.item_c is left out", "public.copied"]);
+    preview.says(&["public.item_c is left out"]);
+
+    let connector = connector
+        .set(
+            "column.exclude.list",
+            "public.(item|item_c|item_d).ssn,public.item.note",
+        )
+        .set(
+            "column.mask.with.3.chars",
+            "public.(item|item_c|item_d).card",
+        )
+        .set(
+            "column.rule.mismatch.accept.list",
+            "public.(copied|defaults).(ssn|card)",
+        );
+    let mut walpost = start(&scene, &connector);
+    for table in ["copied", "defaults"] {
+        let event = json(&tail(&scene, table).at_least(1)[0].value);
+        assert_eq!(event["after"]["ssn"], "a", "{table}");
+    }
+    // No rule names the dropped partition.
+    tail(&scene, "item_e").at_least(1);
+    assert_eq!(rows(&scene, "item_e"), [masked(9)]);
+    walpost.stop();
     let follow = DryRun::start("preview --follow --rows 1", &scene.worker(), &connector);
     scene.sql("insert into orders values (1)");
     follow.finish().expect(0).says(&["public.orders"]);
@@ -479,7 +500,8 @@ fn a_new_partition_keeps_the_rules_of_a_root_that_was_renamed_or_dropped() {
     create_topics(&scene, &["item_c", "gone_c"]);
     let connector = hiding(&scene)
         .set("column.exclude.list", "public.item.ssn,public.gone.tax")
-        .set("column.mask.with.3.chars", "public.(item|gone).card");
+        .set("column.mask.with.3.chars", "public.(item|gone).card")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     for root in ["item", "gone"] {
         scene.sql(&format!(
@@ -491,7 +513,7 @@ fn a_new_partition_keeps_the_rules_of_a_root_that_was_renamed_or_dropped() {
     // The second start has only the offset of the first.
     for start_number in 0..2 {
         let mut walpost = start(&scene, &connector);
-        wait_attention(&mut walpost, "public.item_c has lost the rule for column");
+        wait_attention(&mut walpost, "column public.old.ssn is no longer hidden");
         if start_number == 0 {
             walpost
                 .wait_complaint(&["the rule for public.gone.tax applies to its waiting changes"]);
@@ -523,7 +545,7 @@ fn the_root_of_partitions_with_column_lists_is_not_added() {
     );
     for _ in 0..2 {
         let mut walpost = start(&scene, &connector);
-        wait_attention(&mut walpost, "public.item_c has lost the column list");
+        wait_attention(&mut walpost, "column public.item.ssn is no longer hidden");
         tail(&scene, "item_a").at_least(1);
         assert_eq!(rows(&scene, "item_a"), [json!({ "id": 1 })]);
         assert_eq!(summary(tail(&scene, "item_c").complete()), "");
@@ -538,7 +560,8 @@ fn the_skipped_changes_of_a_partition_that_came_and_went_need_attention() {
     publish_all(&mut scene);
     let connector = hiding(&scene)
         .set("publication.autocreate.mode", "disabled")
-        .set("table.include.list", "public.item");
+        .set("table.include.list", "public.item")
+        .set("column.rule.mismatch.strategy", "warn");
     start(&scene, &connector).stop();
     scene.sql("create table ids (id int); insert into ids values (1); drop table ids");
     UNSEEN.iter().for_each(|statement| scene.sql(statement));

@@ -20,6 +20,7 @@ const TABLES: &str = "
 fn hiding(scene: &Scene, dropped_columns: &str, masked_tables: &str) -> Connector {
     connector(scene)
         .without("table.include.list")
+        .set("column.rule.mismatch.strategy", "warn")
         .set("transforms", "unwrap,drop,mask")
         .set(
             "transforms.unwrap.type",
@@ -63,9 +64,9 @@ fn last_row(scene: &Scene, table: &str, count: usize) -> Value {
 #[test]
 fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
     const LOSSES: [&str; 3] = [
-        "public.orders has lost the rule for column tax (formerly ssn)",
-        "public.old has lost the rule for column card",
-        "public.item_b has lost the rule for column card",
+        "column public.orders.tax was hidden as ssn",
+        "column public.old.card is no longer hidden",
+        "column public.item.card is no longer hidden",
     ];
     let mut scene = scene("lost_transform");
     scene.sql(TABLES);
@@ -98,7 +99,7 @@ fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
     );
     let mut walpost = start(&scene, &connector, &["table_withheld"]);
     for loss in LOSSES {
-        walpost.wait_complaint(&[loss, "extend the transforms"]);
+        walpost.wait_complaint(&[loss, "column.exclude.list="]);
     }
     assert_eq!(last_row(&scene, "other", 1)["card"], "shown");
     assert!(tail(&scene, "old").complete().is_empty());
@@ -108,8 +109,9 @@ fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
         .expect(0)
         .warns(&LOSSES);
 
-    // The partitions are shown on purpose, which is no loss.
-    let extended = hiding(&scene, "ssn,tax", "people|old");
+    // The partitions are shown on purpose.
+    let extended = hiding(&scene, "ssn,tax", "people|old")
+        .set("column.rule.mismatch.accept.list", "public.item.card");
     let mut walpost = start(&scene, &extended, &[]);
     assert_eq!(last_row(&scene, "orders", 2), order);
     assert_eq!(last_row(&scene, "old", 1)["card"], "");
@@ -119,8 +121,8 @@ fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
 #[test]
 fn a_table_that_is_renamed_during_an_upgrade_gets_no_snapshot_without_its_transform() {
     const LOSSES: [&str; 2] = [
-        "public.old has lost the rule for column card",
-        "public.item_b may have lost a transform with a predicate",
+        "column public.old.card is no longer hidden",
+        "column public.item.card is no longer hidden",
     ];
     let mut scene = scene("upgraded_transform");
     scene.sql(TABLES);
@@ -149,6 +151,5 @@ fn a_table_that_is_renamed_during_an_upgrade_gets_no_snapshot_without_its_transf
         assert!(tail(&scene, table).complete().is_empty(), "{table}");
     }
     let checked = run_files(&["check"], &scene.worker(), &[&connector]);
-    let warnings = checked.expect(0).warns(&LOSSES).warnings();
-    assert!(!warnings.contains("item_c may have lost"), "{warnings}");
+    checked.expect(0).warns(&LOSSES);
 }

@@ -298,7 +298,8 @@ fn a_column_that_is_left_out_has_one_warning() {
     }
     let connector = selecting(&mut scene, &tables)
         .set("snapshot.include.collection.list", "public.initial")
-        .set("column.exclude.list", ".*unwanted");
+        .set("column.exclude.list", ".*unwanted")
+        .set("column.rule.mismatch.accept.list", "public.streamed.n");
     let mut walpost = start(&scene, &connector);
     walpost.wait_complaint(&["public.initial.area is left out", "type box"]);
     scene.sql(

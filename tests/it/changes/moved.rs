@@ -63,7 +63,7 @@ fn a_row_that_was_deleted_in_the_new_cluster_is_reported_until_the_repair() {
 }
 
 #[test]
-fn the_slot_of_another_database_is_kept_and_its_repair_is_guarded() {
+fn the_slot_of_another_database_is_kept_and_repaired() {
     let mut scene = scene("moved");
     let file = connector(&scene).set("column.exclude.list", "public.orders.secret");
     scene.sql("alter table orders add secret text");
@@ -84,9 +84,10 @@ fn the_slot_of_another_database_is_kept_and_its_repair_is_guarded() {
     let (mut walpost, mut follower, status) =
         resume(&mut scene, &file.set("database.dbname", &other));
     assert_eq!(follower.steps_to_resume, 1);
-    for text in ["deletes may be missing", "which values were hidden"] {
-        assert!(status.to_string().contains(text), "{status}");
-    }
+    assert!(
+        status.to_string().contains("deletes may be missing"),
+        "{status}"
+    );
     let status = follower.follow(&mut walpost, scene.client()).unwrap();
     assert_eq!(
         status["verdict"]["level"], "well",
@@ -127,8 +128,11 @@ fn an_outbox_that_cannot_be_compared_gets_a_snapshot_in_the_new_cluster() {
 #[test]
 fn a_mask_that_matches_nothing_in_the_new_cluster_withholds_the_snapshot() {
     let mut scene = scene("moved");
-    let masked =
-        |scene: &Scene| connector(scene).set("column.mask.with.8.chars", "public.orders.secret");
+    let masked = |scene: &Scene| {
+        connector(scene)
+            .set("column.mask.with.8.chars", "public.orders.secret")
+            .set("column.rule.mismatch.strategy", "warn")
+    };
     scene.sql("alter table orders add secret text");
     let file = masked(&scene);
     publish_two_rows(&mut scene, &file);
@@ -142,13 +146,7 @@ fn a_mask_that_matches_nothing_in_the_new_cluster_withholds_the_snapshot() {
 
     let file = masked(&scene);
     let (mut walpost, mut follower, _) = resume(&mut scene, &file);
-    assert!(
-        follower
-            .transcript
-            .contains("match nothing in the new database"),
-        "{}",
-        follower.transcript
-    );
+    walpost.wait_complaint(&["column public.orders.renamed may be the hidden column secret"]);
     // The advised repair is rejected, too.
     let _ = follower.follow(&mut walpost, scene.client());
     let status = walpost.get("/status").body;

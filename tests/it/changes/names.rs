@@ -7,7 +7,7 @@ use crate::support::{Connector, Scene, Walpost};
 const STRATEGY: &str = "column.rule.mismatch.strategy";
 
 fn failing(scene: &Scene, rule: &str, columns: &str) -> Connector {
-    connector(scene).set(STRATEGY, "fail").set(rule, columns)
+    connector(scene).set(rule, columns)
 }
 
 #[test]
@@ -29,12 +29,17 @@ fn a_rule_without_its_schema_stops_a_first_start_before_it_has_a_slot() {
         assert_eq!(scene.confirmed(), None);
     }
     let connector = failing(&scene, "column.exclude.list", r"orders\..*");
-    run_files(&["check"], &worker, &[&connector.clone().without(STRATEGY)])
-        .expect(0)
-        .warns(&["public.orders.note is not hidden"]);
-    let accepted = connector
-        .clone()
-        .set("column.rule.mismatch.accept.list", ".*");
+    run_files(
+        &["check"],
+        &worker,
+        &[&connector.clone().set(STRATEGY, "warn")],
+    )
+    .expect(0)
+    .warns(&["public.orders.note is not hidden"]);
+    let accepted = connector.clone().set(
+        "column.rule.mismatch.accept.list",
+        "public.orders.(id|note)",
+    );
     run_files(&["check"], &worker, &[&accepted]).expect(0);
     // The same rule is now one for a schema.
     scene.sql("create schema orders; create table orders.secrets (id int)");
@@ -88,6 +93,7 @@ fn check_and_a_start_name_the_entries_without_a_match_and_a_restart_accepts_old_
     scene.sql("create table items (id int primary key); create schema empty");
     let worker = scene.worker();
     let connector = failing(&scene, "column.exclude.list", "public.orders.ntoe")
+        .set(STRATEGY, "warn")
         .set("table.include.list", r"public.orders,items,empty\..*");
     let checked = run_files(&["check"], &worker, &[&connector]);
     let warnings = checked.expect(0).warns(&[TABLE, COLUMN]).warnings();

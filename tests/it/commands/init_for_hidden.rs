@@ -20,7 +20,8 @@ const ALL_WAYS: [&[&str]; 4] = [
 /// The statements among the printed steps.
 fn statements(finished: &Finished) -> String {
     let text = finished.text();
-    text.lines().filter(|line| line.ends_with(';')).collect()
+    let is_for_publication = |line: &&str| line.ends_with(';') && line.contains(" PUBLICATION ");
+    text.lines().filter(is_for_publication).collect()
 }
 
 #[test]

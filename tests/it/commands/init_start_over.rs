@@ -134,7 +134,7 @@ fn a_lost_row_filter_keeps_its_table_unpublished_and_the_offset_stored() {
     for options in [&[][..], &START_OVER] {
         prepare(&scene, &connector, options)
             .expect(2)
-            .says(&["has lost the row filter"]);
+            .says(&["has lost its row filter"]);
         assert!(has_slot(&mut scene) && members(&mut scene).unwrap().is_empty());
     }
     scene.sql(&format!(
@@ -188,7 +188,7 @@ fn a_second_run_completes_one_that_has_lost_kafka() {
 }
 
 #[test]
-fn before_the_question_it_names_the_store_and_warns_of_an_outboxs_filter() {
+fn before_the_question_it_names_the_store_and_the_tables_that_it_adds() {
     let mut scene = Scene::new("start_over");
     let connector = scene.connector();
     let walpost = start(&scene, &connector);
@@ -204,7 +204,6 @@ fn before_the_question_it_names_the_store_and_warns_of_an_outboxs_filter() {
             "discards the stored offset",
             &store,
             "gets public.outbox without a row filter",
-            "does not record an outbox's row filter",
             "give --yes",
         ]);
 

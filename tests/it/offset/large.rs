@@ -10,7 +10,7 @@ use crate::support::pause::Pauses;
 use crate::support::{Connector, Record, Scene, Transport, Walpost, Worker, consumer, http, wait};
 
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
-const LOST_RULE: &str = "public.renamed has lost the rule for column secret";
+const LOST_RULE: &str = "column public.renamed.secret is no longer hidden";
 
 struct Large {
     scene: Scene,
@@ -34,7 +34,8 @@ impl Large {
             connector: changes::connector(&scene)
                 .without("table.include.list")
                 .set("snapshot.mode", "no_data")
-                .set("column.exclude.list", "public.table_1.secret"),
+                .set("column.exclude.list", "public.table_1.secret")
+                .set("column.rule.mismatch.strategy", "warn"),
             scene,
         }
     }
@@ -453,10 +454,7 @@ fn a_takeover_and_a_command_read_only_the_end_of_the_topic() {
     large.assert_delivered("c1 c2 c3");
     standby.stop();
     let complaints = standby.complaints();
-    let [complaint] = &complaints[..] else {
-        panic!("{complaints:#?}");
-    };
-    assert!(complaint.contains("renames a hidden column"), "{complaint}");
+    assert!(complaints.is_empty(), "{complaints:#?}");
     let is_read = |finished: Finished| finished.expect(0).text().contains("key is not Connect's");
     assert!(!is_read(large.offsets("show", &[])));
     assert!(is_read(large.offsets("reset", &[])));

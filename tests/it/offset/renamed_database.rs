@@ -74,7 +74,8 @@ fn a_lost_mask_and_an_outdated_topic_outlast_each_rename() {
     let worker = scene.worker();
     let mut connector = changes::connector(&scene)
         .without("table.include.list")
-        .set("column.exclude.list", "public.person.ssn");
+        .set("column.exclude.list", "public.person.ssn")
+        .set("column.rule.mismatch.strategy", "warn");
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
     walpost.wait_streaming();
     walpost.stop();
@@ -113,7 +114,7 @@ fn a_lost_mask_and_an_outdated_topic_outlast_each_rename() {
         scene.wait_confirmed(end);
         wait::until(change, wait::SOON, || {
             let status = walpost.get("/status").body;
-            status.contains("public.people has lost the rule for column ssn")
+            status.contains("column public.people.ssn is no longer hidden")
                 && status.contains("truncated")
         });
         let status = walpost.get("/status").body;

@@ -111,7 +111,8 @@ fn lost_rules_and_the_owner_count_under_any_host() {
             "table.include.list",
             "public.orders,public.users,public.people",
         )
-        .set("column.exclude.list", "public.users.secret");
+        .set("column.exclude.list", "public.users.secret")
+        .set("column.rule.mismatch.strategy", "warn");
     let walpost = start(&scene, &file);
     stop(&mut scene, walpost);
     scene.sql("alter table users rename to people");

@@ -236,7 +236,8 @@ fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
     let worker = scene.worker();
     let file = changes::connector(&scene)
         .set("table.include.list", "public.users,public.people")
-        .set("column.exclude.list", "public.users.secret");
+        .set("column.exclude.list", "public.users.secret")
+        .set("column.rule.mismatch.strategy", "warn");
     scene.sql("create table users (id int primary key, secret text); insert into users values (1, 'hidden')");
     let start =
         |worker: &Worker, file: &Connector| start(worker, file).allowing_codes(&["name_unmatched"]);

@@ -100,7 +100,8 @@ fn a_lost_row_with_an_old_time_does_not_pass_for_an_updated_one() {
 #[test]
 fn rows_that_a_row_filter_has_hidden_are_not_missing_after_an_update() {
     let mut outbox = Outbox::on("filter", Postgres::at_least(15, &[]), "outbox.sql")
-        .set("verify.interval.ms", "100");
+        .set("verify.interval.ms", "100")
+        .set("column.rule.mismatch.accept.list", "public.outbox");
     let name = outbox.scene.name.clone();
     outbox.scene.sql(&format!(
         "create publication {name} for table outbox where (version > 2) with (publish = 'insert')"

@@ -44,6 +44,7 @@ fn source(scene: &Scene) -> Connector {
         .without("table.include.list")
         .set("table.exclude.list", "public.excluded")
         .set("column.exclude.list", "public.(people|parts).secret")
+        .set("column.rule.mismatch.strategy", "warn")
         .set("snapshot.mode", "no_data")
         .set("producer.override.max.request.size", "20000")
 }
@@ -148,10 +149,10 @@ fn what_every_release_knew_of_its_tables_still_applies() {
 
 fn expect_losses(scene: &Scene) {
     run_files(&["check"], &scene.worker(), &[&source(scene)]).says(&[
-        "public.filtered has lost the row filter",
-        "public.listed has lost the column list",
-        "public.people has lost the rule for column shown (formerly secret)",
-        "public.parts_2 has lost the rule for column secret",
+        "public.filtered has lost its row filter",
+        "column public.listed.secret may have been outside a column list",
+        "column public.people.shown was hidden as secret",
+        "column public.pieces.secret has the name of the hidden",
         "public.included has lost the exclusion",
     ]);
 }

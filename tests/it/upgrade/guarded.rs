@@ -78,7 +78,7 @@ fn what_any_release_kept_out_of_kafka_stays_out() {
              insert into people values (2, 'hidden');
              alter table people drop shown",
         );
-        let advice = "add public.people.shown to column.exclude.list";
+        let advice = "column.exclude.list=public.people.secret,public.people.shown";
         it.spawn().expect_exit(2, &[advice]);
 
         let mut it = it.set("column.exclude.list", "public.people.(secret|shown)");

@@ -120,6 +120,7 @@ fn deployment(scene: Scene) -> Outbox {
         .without("table.include.list")
         .set("publication.autocreate.mode", "disabled")
         .set("snapshot.mode", "no_data")
+        .set("column.rule.mismatch.strategy", "warn")
         .set("migration.strategy", "snapshot")
         .set("key.converter.schemas.enable", "true")
         .set("transforms", "unwrap,hide")
@@ -228,8 +229,8 @@ fn the_marks_and_table_facts_of_every_release_still_apply() {
         it.scene.sql(SUCCESSORS);
         expect_publication(&mut it);
         it.run(&["check"]).says(&[
-            "early.secret_renamed has lost the rule for column shown (formerly secret)",
-            "late.secret_renamed has lost the rule for column shown (formerly secret)",
+            "early.secret_renamed.shown was hidden as secret",
+            "late.secret_renamed.shown was hidden as secret",
         ]);
         // The second start reads what this build has made of the release's offset.
         for _ in 0..2 {

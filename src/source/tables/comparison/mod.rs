@@ -2,7 +2,7 @@
 //!
 //! A comparison answers three questions:
 //!
-//! 1. Which tables have lost a restriction? Such a table gets no membership, so it is not read until the restriction
+//! 1. Which tables have lost a restriction? Such a table gets no new membership, and it is not read until the restriction
 //!    is restored or a request accepts the loss.
 //! 2. Which topics has a migration outdated (`migrations`)?
 //! 3. Which rows has the stream not sent (`unsent`)?
@@ -103,7 +103,7 @@ pub(crate) fn compare_while_streaming<'c>(
     for table in &captured.tables {
         let oid = table.origin.oid;
         if let Some(loss) = losses.get(&oid) {
-            // The table has no membership that could show that it was published again.
+            // The table has no new membership that could show that it was published again.
             gaps.has_other_tables = true;
             let withheld = MissingRows::Withheld {
                 cause: loss.without_snapshot(),
@@ -146,8 +146,11 @@ fn compare(
     });
     let withheld = first_losses(&losses);
     for table in &captured.tables {
-        if !withheld.contains_key(&table.origin.oid) {
-            add_memberships(&mut known, table);
+        match withheld.get(&table.origin.oid) {
+            None => add_memberships(&mut known, table),
+            // The stream skips none of its changes, so the decision alone needs no snapshot.
+            Some(loss) if loss.stops_connector() => keep_memberships(&mut known, before, table),
+            Some(_) => {}
         }
     }
     // A table that is deselected for a time must not come back confirmed.
@@ -175,6 +178,14 @@ fn add_memberships(known: &mut KnownTables, table: &CapturedTable) {
             fingerprint: fingerprint(part, table),
             renamed,
         });
+    }
+}
+
+fn keep_memberships(known: &mut KnownTables, before: &KnownTables, table: &CapturedTable) {
+    for part in table.partitions.iter().chain([&table.origin]) {
+        if let Some(membership) = before.membership(part.oid) {
+            known.entry(part.oid).membership = Some(membership);
+        }
     }
 }
 

@@ -46,7 +46,7 @@ impl HiddenNames {
     }
 
     /// Whether `rule` matches a name that a table has or had.
-    fn has_match(&self, rule: &UnmatchedRule) -> bool {
+    pub(super) fn has_match(&self, rule: &UnmatchedRule) -> bool {
         self.tables.iter().any(|(name, table)| {
             let mut paths = table.roots.iter().chain([name]);
             paths.any(|path| table.columns.keys().any(|it| rule.matches(path, it)))
@@ -122,7 +122,10 @@ impl<'a> Judge<'a> {
         let mut columns = Vec::new();
         for (column, treatment) in seen.shown_columns() {
             let doubt = self.doubt(seen, &earlier, column, treatment);
-            if let Some(doubt) = doubt.filter(|it| fails || it.is_loss()) {
+            // The first that is seen of a renamed root may be a new partition.
+            let may_have_lost =
+                |doubt: &Doubt| doubt.is_loss() || (earlier.is_empty() && seen.names.len() > 1);
+            if let Some(doubt) = doubt.filter(|it| fails || may_have_lost(it)) {
                 let path = seen.path(&column.name);
                 columns.push(UndecidedColumn { path, doubt });
             }
@@ -150,8 +153,10 @@ impl<'a> Judge<'a> {
     pub(super) fn misspelling(&self, seen: &SeenTable) -> Option<Cause> {
         let mismatch = &self.connector.routing.columns.mismatch;
         let shown = Vec::from_iter(seen.shown_columns().map(|(it, _)| it.name.as_str()));
+        let keys = seen.columns.iter().filter(|it| it.is_key);
+        let keys = Vec::from_iter(keys.map(|it| it.name.as_str()));
         self.unmatched.iter().find_map(|rule| {
-            let nearest = rule.meant_column(&seen.names, &shown)?;
+            let nearest = rule.meant_column(&seen.names, &shown, &keys)?;
             let has_match =
                 |table: &String| seen.columns.iter().any(|it| rule.matches(table, &it.name));
             let is_decided = mismatch.accepts_column(&seen.names, nearest)

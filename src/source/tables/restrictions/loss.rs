@@ -388,7 +388,8 @@ fn with_skip(
             )),
     };
     problem.step(if connector.change_events.is_some() {
-        Step::walpost("Publish what was skipped", &["verify", "--repair"]).once_streaming()
+        let instruction = "Start walpost. Once the connector streams and has finished its snapshots, publish what was skipped";
+        Step::walpost(instruction, &["verify", "--repair"]).once_streaming()
     } else {
         Step::walpost("Publish what was skipped", &["recover"])
     })

@@ -145,15 +145,42 @@ impl LastListing {
         connector: &SourceConnector,
         routing: RouteTable,
     ) -> Result<Vec<LostRestriction>, Failure> {
+        let now = self.read_present(session, connector, routing).await?;
+        Ok(now.losses(connector, self))
+    }
+
+    /// The same before a reset of the offset. Their steps leave out the former names, which no later change has, and
+    /// which the next start would take for misspellings.
+    pub(crate) async fn losses_before_reset(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<Vec<LostRestriction>, Failure> {
+        let now = self.read_present(session, connector, routing).await?;
+        let names = self.names_at_start(connector, &now);
+        let former = Vec::from_iter(now.unmatched.iter().filter(|it| names.has_match(it)));
+        let mut advised = connector.clone();
+        let excluded = &mut advised.routing.columns.filter.exclude;
+        excluded.retain(|pattern| !former.iter().any(|it| it.is_entry(pattern)));
+        Ok(now.losses_since(&advised, self, &names))
+    }
+
+    /// The result is empty if nothing is or was hidden.
+    async fn read_present(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<Restrictions, Failure> {
         let catalog = Catalog::new(session);
         let publication = catalog.publication_of(connector).await?;
         if !self.concerns(connector, &publication) {
-            return Ok(Vec::new());
+            return Ok(Restrictions::default());
         }
         let (selection, tables) = catalog.own_tables(&connector.tables).await?;
         let selected = (&selection, &tables[..]);
-        let now = Restrictions::of(catalog, connector, routing, selected, &publication).await?;
-        Ok(now.losses(connector, self))
+        Restrictions::of(catalog, connector, routing, selected, &publication).await
     }
 
     /// Returns the stored names, together with those of `listed` that need no decision.

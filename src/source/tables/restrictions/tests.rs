@@ -337,6 +337,7 @@ fn a_misspelled_entry_keeps_its_table_from_being_published() {
         );
     }
     assert!(first_start("s.item.snn").ends_with("s.item.ssn"));
+    assert!(!first_start("s.item.ip").ends_with("s.item.id"));
     assert_eq!(first_start("s.future.password"), "");
     let future = [
         (EXCLUDED.0, "s.item.pin"),

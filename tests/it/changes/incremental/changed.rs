@@ -143,7 +143,8 @@ fn a_changed_table_is_not_read_again_without_what_hid_its_values() {
         .set(
             "column.exclude.list",
             "public.(moved|relabeled|swapped|kept|loose|filtered).secret",
-        );
+        )
+        .set("column.rule.mismatch.strategy", "warn");
     let migration = format!(
         "alter table moved rename to arrived; alter table relabeled rename secret to open;
          alter table loose rename secret to open; alter table kept drop note; alter table filtered drop note;
@@ -154,8 +155,14 @@ fn a_changed_table_is_not_read_again_without_what_hid_its_values() {
     let mut walpost = migrate_during_snapshot(&mut scene, connector, false, &migration);
     wait_completed(&scene, &mut walpost, "kept");
     let verdict = walpost.get("/status").json()["verdict"].to_string();
-    for table in ["arrived", "unfiltered", "relabeled", "swapped", "loose"] {
-        assert!(verdict.contains(&format!("{table} has lost")), "{verdict}");
+    for loss in [
+        "arrived.secret is no longer hidden",
+        "unfiltered has lost its row filter",
+        "relabeled.open was hidden",
+        "swapped.note was hidden",
+        "loose.open was hidden",
+    ] {
+        assert!(verdict.contains(loss), "{verdict}");
     }
     for table in [
         "moved",

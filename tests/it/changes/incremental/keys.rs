@@ -184,6 +184,7 @@ fn a_table_is_refused_if_a_delete_could_hit_another_row() {
         )
         .without("key.converter.schemas.enable")
         .set("column.exclude.list", "public.renamed.ssn")
+        .set("column.rule.mismatch.strategy", "warn")
         .set(
             "transforms.masked.type",
             "org.apache.kafka.connect.transforms.MaskField$Value",

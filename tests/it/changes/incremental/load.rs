@@ -201,7 +201,9 @@ fn a_table_that_the_load_gives_up_is_reported_until_its_snapshot() {
         scene.sql(&format!("create table {table} (id int primary key, ssn text); insert into {table} values (1, 'x')"));
     }
     scene.sql(ROWS);
-    let connector = loading(&scene, "public.*").set("column.exclude.list", "public.people.ssn");
+    let connector = loading(&scene, "public.*")
+        .set("column.exclude.list", "public.people.ssn")
+        .set("column.rule.mismatch.strategy", "warn");
     let pauses = Pauses::new();
     let chunk = pauses.at("chunk_read");
     let mut walpost = pauses.start(&scene.worker(), &[&connector]);

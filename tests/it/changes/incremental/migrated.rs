@@ -22,7 +22,8 @@ fn a_rename_between_the_slot_and_the_initial_snapshot_publishes_no_hidden_or_del
     let connector = connector(&scene)
         .set("table.include.list", "public.*")
         .set("column.exclude.list", "public.people.ssn")
-        .set("database.port", &relay.port().to_string());
+        .set("database.port", &relay.port().to_string())
+        .set("column.rule.mismatch.strategy", "warn");
     relay.stall_at("SET TRANSACTION SNAPSHOT");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector])
         .allowing_codes(&["table_published_late", "table_withheld"]);
@@ -54,7 +55,8 @@ fn a_snapshot_follows_a_rename_and_ends_with_a_drop() {
     );
     let connector = without_rows(&scene)
         .set("table.include.list", "public.*")
-        .set("column.exclude.list", "public.people.ssn");
+        .set("column.exclude.list", "public.people.ssn")
+        .set("column.rule.mismatch.strategy", "warn");
     let pauses = Pauses::new();
     let chunk = pauses.at("chunk_read");
     let mut walpost = pauses

@@ -220,7 +220,8 @@ fn a_queued_snapshot_does_not_read_a_table_that_has_lost_a_rule_since_the_last_l
     super::tables::create_topics(&scene, &["item"]);
     let connector = gated(&scene)
         .set("table.include.list", "public.(orders|item)")
-        .set("column.exclude.list", "public.item.ssn");
+        .set("column.exclude.list", "public.item.ssn")
+        .set("column.rule.mismatch.strategy", "warn");
     let mut walpost = start(&scene, &connector).allowing_any_warning();
     request_with_gate(&mut scene, &mut walpost, 25);
     request(&scene, &mut walpost, "item");
@@ -229,7 +230,7 @@ fn a_queued_snapshot_does_not_read_a_table_that_has_lost_a_rule_since_the_last_l
         &scene,
         &mut walpost,
         "item",
-        ("failed", "has lost the rule"),
+        ("failed", "was hidden as ssn"),
     );
     assert!(tail(&scene, "item").complete().is_empty());
     walpost.stop();

@@ -27,7 +27,10 @@ pub(super) fn unwrapped(connector: Connector, deletes: &str) -> Connector {
 
 fn finds_and_repairs_drift(configure: impl FnOnce(Connector) -> Connector) {
     let mut site = Site::new("drift", ITEMS, |it| {
-        configure(it.set("column.exclude.list", "public.items.secret"))
+        configure(
+            it.set("column.exclude.list", "public.items.secret")
+                .set("column.rule.mismatch.accept.list", "public.items.later"),
+        )
     });
     site.deliver(
         "select fill(11, 12); update items set total = 0 where id in (1, 3); delete from items where id = 10;

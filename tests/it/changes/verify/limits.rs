@@ -17,6 +17,7 @@ fn a_table_that_cannot_be_compared_is_refused_by_name() {
                   create table hidden (id int primary key, ssn text); insert into orders values (1)";
     let mut site = Site::new("refusals", create, |it| {
         it.set("column.exclude.list", "public.hidden.ssn")
+            .set("column.rule.mismatch.strategy", "warn")
     });
     site.scene.sql("alter table hidden rename ssn to number");
     site.verify(&[]).expect(0).says(&[

@@ -11,8 +11,7 @@ use crate::support::command::{run, run_files};
 use crate::support::pause::Pauses;
 use crate::support::{Connector, Scene, http, wait};
 
-pub(super) const WARNINGS: &[&str] =
-    &["rows_changed_without_events", "key_changed", "column_added"];
+pub(super) const WARNINGS: &[&str] = &["rows_changed_without_events", "key_changed"];
 
 /// A database with one row in `orders` and in each of the `tables`, and a publication of all tables.
 fn database(stem: &str, tables: &[&str]) -> Scene {
@@ -109,7 +108,10 @@ fn each_cause_marks_its_table_until_the_advised_command_has_repaired_it() {
         "create type mood as enum ('sad'); alter table labeled add moods mood[]; update labeled set moods = '{sad}';
          create type size as enum ('large'); alter table harmless add size size, add unused int",
     );
-    let connector = file(&scene).set("column.exclude.list", "public.harmless.secret");
+    let connector = file(&scene)
+        .set("column.exclude.list", "public.harmless.secret")
+        .set("column.rule.absent.list", "public.harmless.secret")
+        .set("column.rule.mismatch.accept.list", "public[.]harmless[.].*");
     let pauses = Pauses::new();
     let mut site = start(scene, connector, &pauses);
     // The rule precedes its column.
@@ -258,6 +260,7 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
         .set("migration.strategy", "snapshot")
         .set("migration.snapshot.max.rows", "10")
         .set("column.exclude.list", "public.hiding.note")
+        .set("column.rule.mismatch.accept.list", "public.hiding.a")
         .set("snapshot.include.collection.list", "public.[^u].*");
     let mut site = start(scene, connector, &Pauses::new());
     site.scene.sql(

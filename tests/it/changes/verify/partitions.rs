@@ -41,7 +41,8 @@ fn keys_that_name_their_partition_are_repaired_until_a_partition_loses_its_mask(
     scene.sql(PARTS);
     let connector = merging(&scene)
         .set("table.include.list", "public.parts_[0-9]")
-        .set("column.mask.with.3.chars", "public.parts_[123].note");
+        .set("column.mask.with.3.chars", "public.parts_[123].note")
+        .set("column.rule.mismatch.strategy", "warn");
     let mut site = start(scene, connector);
     site.hide("delete from parts where id in (10, 31); insert into parts values (21)");
     let result = site.result(&["--repair"], "repaired");
