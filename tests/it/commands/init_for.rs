@@ -36,7 +36,7 @@ pub(super) fn prepare_at(
     finished
 }
 
-pub(super) fn prepare(scene: &Scene, connector: &Connector, more: &[&str]) -> Finished {
+pub(crate) fn prepare(scene: &Scene, connector: &Connector, more: &[&str]) -> Finished {
     prepare_at(&scene.worker(), connector, &url(scene, USER), more)
 }
 
@@ -47,7 +47,7 @@ pub(super) fn without_kafka(scene: &Scene) -> Worker {
 }
 
 /// The tables that the scene's publication names; `None` if it does not exist.
-pub(super) fn members(scene: &mut Scene) -> Option<String> {
+pub(crate) fn members(scene: &mut Scene) -> Option<String> {
     let sql = "select array_to_string(array(select prrelid::regclass::text from pg_publication_rel
                where prpubid = p.oid order by prrelid::regclass::text collate \"C\"), ' ')
                from pg_publication p where pubname = current_database()";

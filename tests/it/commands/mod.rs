@@ -7,7 +7,7 @@ pub(crate) mod init;
 mod init_again;
 pub(crate) mod init_cleanup;
 mod init_cut_over;
-mod init_for;
+pub(crate) mod init_for;
 mod init_for_hidden;
 mod init_managed;
 mod init_pasted;

@@ -1,0 +1,71 @@
+//! A dump gives every table another OID, so only the names show that a hidden column was renamed.
+
+use serde_json::json;
+
+use super::{STOPS, Site, setting_in};
+use crate::commands::init_for::prepare;
+use crate::support::Walpost;
+use crate::support::advice::Follower;
+use crate::support::connector::write_files;
+
+const CAUSE: &str = "column public.item.tax_id";
+
+/// While the connector is stopped, `ssn` is renamed, and the database is replaced by its dump.
+fn restored(stem: &str) -> Site {
+    let mut site = Site::new(stem);
+    let walpost = site.start();
+    site.stop(walpost);
+    site.sql("alter table item rename ssn to tax_id; insert into item values (2, 'b', $secret)");
+    let scene = &mut site.scene;
+    let name = scene.name.clone();
+    let dump = scene.postgres.dump(&name);
+    scene.drop_slot();
+    scene.reconnect_to("postgres");
+    scene.sql(&format!("drop database {name} with (force)"));
+    scene.postgres.create_database(&name);
+    scene.postgres.restore_dump(&name, &dump);
+    scene.reconnect();
+    site
+}
+
+#[track_caller]
+fn assert_both_rows_lack_the_column(site: &Site) {
+    assert_eq!(
+        site.rows("item"),
+        json!([{"id": 1, "note": "a"}, {"id": 2, "note": "b"}])
+    );
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn the_snapshot_of_when_needed_waits_for_a_decision() {
+    let mut site = restored("when_needed");
+    site.set("snapshot.mode", "when_needed");
+    let files = write_files(&site.worker, &[&site.connector]);
+    let mut follower = Follower::new(files.last().unwrap());
+    let mut walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    let status = follower.follow(&mut walpost, site.scene.client());
+    let transcript = &follower.transcript;
+    assert!(status.is_ok(), "{status:?}\n{transcript}");
+    assert!(
+        transcript.contains(STOPS) && transcript.contains(CAUSE),
+        "{transcript}"
+    );
+    assert_both_rows_lack_the_column(&site);
+    walpost.stop();
+}
+
+#[test]
+fn starting_over_waits_for_a_decision() {
+    let mut site = restored("start_over");
+    let start_over = ["--start-over", "--yes"];
+    let refused = prepare(&site.scene, &site.connector, &start_over)
+        .expect(2)
+        .says(&["nothing was changed", CAUSE]);
+
+    site.paste(&setting_in(&refused.text()));
+    prepare(&site.scene, &site.connector, &start_over).expect(0);
+    let mut walpost = site.start();
+    assert_both_rows_lack_the_column(&site);
+    walpost.stop();
+}

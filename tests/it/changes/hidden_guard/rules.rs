@@ -1,0 +1,167 @@
+//! Rules and transforms that do not hide what they are meant to.
+
+use serde_json::json;
+
+use super::{ACCEPT_LIST, EXCLUDE_LIST, Site, TABLE_LIST, alternative_in, setting_in};
+use crate::commands::init_for::{members, prepare};
+use crate::support::{Kafka, Postgres, Scene};
+
+#[test]
+fn a_misspelled_rule_stops_a_first_start_before_it_creates_anything() {
+    let mut site = Site::new("misspelled");
+    site.set(EXCLUDE_LIST, "public.item.snn");
+    let cause = "matches no column; the nearest name is public.item.ssn";
+    let checked = site.run(&["check"]).expect(2).says(&[cause]);
+    let error = site.expect_failed_start(cause);
+    assert_eq!(members(&mut site.scene), None);
+    assert_eq!(site.scene.confirmed(), None);
+    assert_eq!(setting_in(&checked.text()), setting_in(&error));
+
+    site.paste(&setting_in(&error));
+    site.run(&["check"]).expect(0);
+    let mut walpost = site.start();
+    assert_eq!(site.rows("item"), json!([{"id": 1, "note": "a"}]));
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn a_misspelled_rule_keeps_a_further_table_out_of_the_publication() {
+    let mut site = Site::new("added");
+    site.create_topic("person");
+    site.sql(
+        "create table person (id int primary key, email text); insert into person values (1, $secret)",
+    );
+    let walpost = site.start();
+    site.stop(walpost);
+    site.sql("insert into item values (2, 'b', $secret)");
+
+    site.set(TABLE_LIST, "public.item,public.person");
+    site.set(EXCLUDE_LIST, "public.item.ssn,public.person.emial");
+    let cause = "the nearest name is public.person.email";
+    let line = setting_in(&site.expect_failed_start(cause));
+    for options in [&[][..], &["--print-sql"]] {
+        let refused = prepare(&site.scene, &site.connector, options)
+            .expect(2)
+            .says(&["nothing was changed", cause]);
+        assert_eq!(refused.stdout, "");
+        assert_eq!(setting_in(&refused.text()), line);
+    }
+    assert_eq!(members(&mut site.scene).unwrap(), "item");
+
+    site.paste(&line);
+    prepare(&site.scene, &site.connector, &[]).expect(0);
+    assert_eq!(members(&mut site.scene).unwrap(), "item person");
+    let mut walpost = site.start();
+    site.scene.tail("public.person").at_least(1);
+    assert_eq!(site.rows("person"), json!([{"id": 1}]));
+    assert_eq!(site.changes("item"), "r1 c2");
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn an_entry_that_is_declared_absent_hides_its_future_column() {
+    let mut site = Site::new("absent");
+    site.set(EXCLUDE_LIST, "public.item.ssn,public.item.tax_id");
+    let error = site.expect_failed_start("\"public.item.tax_id\" in column.exclude.list");
+    let line = alternative_in(&error);
+    assert_eq!(line, "column.rule.absent.list=public.item.tax_id");
+
+    site.paste(&line);
+    let mut walpost = site.start();
+    site.sql("alter table item rename ssn to tax_id; insert into item values (2, 'b', $secret)");
+    assert_eq!(site.changes("item"), "r1 c2");
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn a_mask_before_the_unwrapping_stops_a_first_start() {
+    let mut site = Site::new("unwrapped");
+    site.unset(EXCLUDE_LIST);
+    site.set("transforms", "mask,unwrap");
+    site.set(
+        "transforms.mask.type",
+        "org.apache.kafka.connect.transforms.MaskField$Value",
+    );
+    site.set("transforms.mask.fields", "ssn");
+    site.set(
+        "transforms.unwrap.type",
+        "io.debezium.transforms.ExtractNewRecordState",
+    );
+    let cause = "put the transform after the unwrapping";
+    site.run(&["check"]).expect(2).says(&[cause]);
+    site.expect_failed_start(cause);
+
+    site.set("transforms", "unwrap,mask");
+    let mut walpost = site.start();
+    assert_eq!(
+        site.scene.tail("public.item").exactly(1)[0].json(),
+        json!({"id": 1, "note": "a", "ssn": ""})
+    );
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn a_type_that_no_mask_fits_stops_both_snapshots_until_the_file_decides() {
+    for (method, hides) in [("transaction", true), ("incremental", false)] {
+        let mut site = Site::new("unmasked");
+        site.sql("alter table item alter ssn type int using 7");
+        site.unset(EXCLUDE_LIST);
+        site.set("column.mask.with.3.chars", "public.item.ssn");
+        site.set("snapshot.method", method);
+        let cause = "public.item.ssn is not masked";
+        site.run(&["check"]).expect(2).says(&[cause]);
+        let error = site.expect_failed_start(cause);
+
+        let (line, row) = if hides {
+            (setting_in(&error), json!({"id": 1, "note": "a"}))
+        } else {
+            (
+                alternative_in(&error),
+                json!({"id": 1, "note": "a", "ssn": 7}),
+            )
+        };
+        site.paste(&line);
+        let mut walpost = site.start();
+        assert_eq!(
+            site.scene.tail("public.item").exactly(1)[0].json()["after"],
+            row
+        );
+        walpost.stop();
+    }
+}
+
+#[test]
+fn an_outbox_stops_at_a_payload_that_no_mask_fits() {
+    let scene = Scene::bare("unmasked_outbox", Postgres::shared(), Kafka::shared());
+    let connector = scene
+        .connector()
+        .set("column.mask.with.3.chars", "public.outbox.payload");
+    let mut site = Site::of(scene, connector);
+    site.sql(
+        "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text)",
+    );
+    let walpost = site.start();
+    site.sql(
+        "alter table outbox alter payload type jsonb using null;
+         insert into outbox values (1, 'order', 'k', to_jsonb($secret::text))",
+    );
+    let error = site.expect_stop(walpost, "public.outbox.payload is not masked");
+    assert!(alternative_in(&error).starts_with(ACCEPT_LIST), "{error}");
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn a_truncation_of_all_columns_fails_for_an_array_but_not_for_a_short_key() {
+    let mut site = Site::new("truncated");
+    site.unset(EXCLUDE_LIST);
+    site.set("column.truncate.to.100.chars", ".*");
+    site.run(&["check"]).expect(0);
+    site.sql("alter table item add tags text[]");
+    site.run(&["check"])
+        .expect(2)
+        .says(&["public.item.tags is not truncated"]);
+}
