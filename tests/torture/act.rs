@@ -82,11 +82,12 @@ pub(crate) trait Act {
     fn close(self: Box<Self>);
 }
 
-/// Whether the rounds with this act's `number` change settings. They have no [`Act`], since they share nothing.
-pub(crate) fn changes_settings(settings: &Settings, number: u64) -> bool {
+/// Whether the rounds with this act's `number` change settings or migrate a hidden column. They have no [`Act`], since
+/// they share nothing.
+pub(crate) fn has_separate_rounds(settings: &Settings, number: u64) -> bool {
     match settings.mode {
         Mode::Changes => settings.recovery == Recovery::Alternating && number % 8 == 4,
-        mode => mode == Mode::Settings,
+        mode => matches!(mode, Mode::Settings | Mode::Exposures),
     }
 }
 
@@ -132,7 +133,9 @@ pub(crate) fn open<'a>(
                 promise,
             ));
         }
-        Mode::Settings | Mode::Operator => panic!("{:?} has no acts", settings.mode),
+        Mode::Settings | Mode::Exposures | Mode::Operator => {
+            panic!("{:?} has no acts", settings.mode)
+        }
         Mode::Source(promise) => promise,
         Mode::Both => source::in_turn(number),
     };

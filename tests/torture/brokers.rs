@@ -88,7 +88,12 @@ pub(crate) fn start(settings: &Settings) -> (Arc<Kafka>, Relay, Gateways) {
         _ if settings.is_replicated => REPLICAS,
         // These modes move topics.
         Mode::Both | Mode::Source(_) => 2,
-        Mode::Sink | Mode::Changes | Mode::Loads | Mode::Settings | Mode::Operator => 1,
+        Mode::Sink
+        | Mode::Changes
+        | Mode::Loads
+        | Mode::Settings
+        | Mode::Exposures
+        | Mode::Operator => 1,
     };
     VERSION_OVERRIDE.get_or_init(|| KAFKA_VERSION);
     let ports: Vec<u16> = (0..count).map(|_| ports::free()).collect();

@@ -165,8 +165,8 @@ fn play(
 ) -> Result<(), String> {
     settings::ROUND.set(Some(rounds.start));
     let act_number = rounds.start / settings.mode.act_length();
-    if act::changes_settings(settings, act_number) {
-        return play_with_changed_settings(servers, settings, rounds, tally);
+    if act::has_separate_rounds(settings, act_number) {
+        return play_separately(servers, settings, rounds, tally);
     }
     let mut opened = act::open(servers, settings, act_number);
     let act = opened.as_mut();
@@ -213,7 +213,7 @@ fn play(
     Ok(())
 }
 
-fn play_with_changed_settings(
+fn play_separately(
     servers: &Servers,
     settings: &Settings,
     rounds: Range<u64>,
@@ -222,7 +222,12 @@ fn play_with_changed_settings(
     for number in rounds.take_while(|_| !settings::STOP.load(Ordering::Relaxed)) {
         settings::ROUND.set(Some(number));
         let begun = Instant::now();
-        changes::reconfiguration::play(servers, settings, number)?;
+        let is_first_of_act = number.is_multiple_of(settings.mode.act_length());
+        if settings.mode != Mode::Settings && is_first_of_act {
+            changes::exposures::play(servers, settings, number)?;
+        } else {
+            changes::reconfiguration::play(servers, settings, number)?;
+        }
         tally.lock().unwrap().add_without_faults(begun.elapsed());
     }
     Ok(())

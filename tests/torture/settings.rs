@@ -30,12 +30,14 @@ pub(crate) enum Mode {
     Loads,
     /// The same, with a new connector and changed settings in every round.
     Settings,
+    /// The same, with a new connector and migrations of a hidden column in every round.
+    Exposures,
     /// An operator's steps between the starts of a source.
     Operator,
 }
 
 impl Mode {
-    const NAMES: [(Self, &str); 8] = [
+    const NAMES: [(Self, &str); 9] = [
         (Self::Both, "both"),
         (Self::Source(Promise::AtLeastOnce), "at-least-once"),
         (Self::Source(Promise::ExactlyOnce), "exactly-once"),
@@ -43,13 +45,14 @@ impl Mode {
         (Self::Changes, "changes"),
         (Self::Loads, "loads"),
         (Self::Settings, "settings"),
+        (Self::Exposures, "exposures"),
         (Self::Operator, "operator"),
     ];
 
     fn named(name: &str) -> Self {
         let known = Self::NAMES.into_iter().find(|(_, known)| *known == name);
         known.map_or_else(
-            || panic!("MODE is at-least-once, exactly-once, both, sink, changes, loads, settings or operator, not {name}"),
+            || panic!("MODE is at-least-once, exactly-once, both, sink, changes, loads, settings, exposures or operator, not {name}"),
             |(mode, _)| mode,
         )
     }
@@ -61,7 +64,7 @@ impl Mode {
             Self::Sink => 50,
             // Only the first round of an act can have an initial snapshot.
             Self::Changes => 4,
-            Self::Loads | Self::Settings | Self::Operator => 1,
+            Self::Loads | Self::Settings | Self::Exposures | Self::Operator => 1,
         }
     }
 
@@ -91,7 +94,7 @@ pub(crate) struct Settings {
     pub(crate) rounds: u64,
     /// `MODE`: the source with both promises in turn, unless it says otherwise.
     pub(crate) mode: Mode,
-    /// `DELIVERY`: the promise of `MODE=changes`, `loads`, `settings` and `operator`; otherwise both in turn.
+    /// `DELIVERY`: the promise of `MODE=changes`, `loads`, `settings`, `exposures` and `operator`; otherwise both in turn.
     pub(crate) delivery: Option<Promise>,
     /// `JOBS`: how many acts run at a time. 1, or 4 with `MODE=changes`, `loads` and `operator`.
     pub(crate) jobs: u64,

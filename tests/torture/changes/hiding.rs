@@ -1,7 +1,7 @@
 //! What an act's connector file and publication hide.
 
 use super::event::Columns;
-use super::tables::{ACCOUNTS, EXCLUDED, LEDGER, MASKED, TABLES, Table};
+use super::tables::{ACCOUNTS, EXCLUDED, EXTRA, LEDGER, MASKED, TABLES, Table};
 use crate::support::Connector;
 
 /// The row filter of `accounts` passes the ids above this.
@@ -23,8 +23,10 @@ pub(super) enum Publication {
 pub(super) struct Hiding {
     pub(super) publication: Publication,
     via_partition_root: bool,
-    /// Unlike the include list, it selects replaced tables and detached partitions, which no rule matches.
+    /// Unlike the include list, it selects detached partitions, and with `warns` replaced tables. No rule matches them.
     has_exclude_list: bool,
+    /// Otherwise the file sets no strategy, and has decided on the names of all migrations, so nothing may stop it.
+    warns: bool,
     pub(super) masked_type: &'static str,
     /// The column list or row filter of `contracts`.
     contracts: &'static str,
@@ -43,6 +45,7 @@ impl Hiding {
             has_exclude_list: rng.bool(),
             masked_type: ["citext", "text", "varchar(40)"][rng.usize(..3)],
             contracts: ["(id)", "where (id > 0)"][rng.usize(..2)],
+            warns: rng.u8(..3) == 0,
         }
     }
 
@@ -105,8 +108,17 @@ impl Hiding {
                 "column.mask.with.3.chars",
                 &paths(&TABLES, &format!(".{MASKED}")),
             );
+        let connector = if self.warns {
+            connector.set("column.rule.mismatch.strategy", "warn")
+        } else {
+            let added = format!(".*[.]{EXTRA}_[0-9]+");
+            connector.set("column.rule.mismatch.accept.list", &added)
+        };
         if self.has_exclude_list {
-            let unselected = format!("public.(history|signals|migrations|{STAGING}_.*)");
+            let mut unselected = format!("public.(history|signals|migrations|{STAGING}_.*)");
+            if !self.warns {
+                unselected += ",public.[a-z]+_old_[0-9]+";
+            }
             let connector = connector.without("table.include.list");
             return connector.set("table.exclude.list", &unselected);
         }

@@ -2,7 +2,8 @@
 //! page.
 //!
 //! Nothing is excused. Instead the load avoids what walpost does not promise to hide: the marker is in no key
-//! and in no column that a mask cannot cover, and nothing writes to a table that has lost its rules.
+//! and in no column that a mask cannot cover. Only the rounds of [`super::exposures`] write to a table that has lost
+//! its rules, which stops a connector, or is published under `warn`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

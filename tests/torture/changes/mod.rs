@@ -2,6 +2,7 @@
 
 mod deployments;
 mod event;
+pub(crate) mod exposures;
 mod fold;
 mod harm;
 mod hazards;

@@ -104,7 +104,7 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
     let is_withheld = |it: &Value| {
         let cause = it["cause"].as_str().unwrap_or_default();
         it["state"] == "failed"
-            && cause.contains("takes no snapshot of it")
+            && cause.contains("takes no snapshot of the table")
             && migrated.is_former_partition(it["table"].as_str().unwrap())
     };
     match snapshots.find(|it| it["state"] != "completed" && !is_obsolete(it) && !is_withheld(it)) {

@@ -128,6 +128,10 @@ impl Deployments {
             .set(
                 "column.exclude.list",
                 &format!("public.{HIDING}.{HIDDEN_COLUMN}"),
+            )
+            .set(
+                "column.rule.mismatch.accept.list",
+                &format!("public.{HIDING}[.].*"),
             );
         let tables = Vec::from_iter(all_tables().map(str::to_owned));
         stage.start(1, &worker, &selecting(&connector, &tables), &[]);

@@ -133,6 +133,8 @@ fn with_hiding(connector: Connector, transform: Transform) -> Connector {
         Transform::ReplaceField => ("ReplaceField", "exclude"),
     };
     with_unwrapping(connector)
+        // By default the connector would stop, and leave nothing for a repair to expose.
+        .set("column.rule.mismatch.strategy", "warn")
         .set("transforms", "unwrap,hide")
         .set("transforms.hide.type", &format!("{KAFKA}.{class}$Value"))
         .set(&format!("transforms.hide.{option}"), "ssn")

@@ -193,7 +193,7 @@ impl<'a> Trial<'a> {
     }
 
     fn repair_after_rename(&mut self, rename: Rename) {
-        // walpost does not promise to hide the new changes of a table that has lost its rules.
+        // With `warn`, walpost publishes the new changes of a table that has lost its rules.
         self.written_tables = vec![Table::Logins];
         self.first.sql(match rename {
             Rename::Column => "alter table accounts rename ssn to tax",
