@@ -25,6 +25,9 @@ pub(crate) struct HiddenNames {
     pub(crate) rules: u32,
     /// By `schema.table`, the tables under whose names rows were published.
     pub(crate) tables: BTreeMap<String, TableNames>,
+    /// The tables that hid something, and whose names others have taken before anybody decided on their new ones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) displaced: Vec<TableNames>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) excluded: Vec<ExcludedTable>,
 }
@@ -58,6 +61,9 @@ pub(crate) struct ColumnName {
     /// No other hidden name has taken the place of this former one, so its values may still come back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_dropped: bool,
+    /// The accept list has had this name since the column appeared, so that entry is meant for this column only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_accepted: bool,
 }
 
 /// What records have of a column, from the most to the least.
@@ -125,7 +131,9 @@ impl TableNames {
 
 impl HiddenNames {
     pub(crate) fn hides_anything(&self) -> bool {
-        !self.excluded.is_empty() || self.tables.values().any(TableNames::hides_anything)
+        !self.excluded.is_empty()
+            || !self.displaced.is_empty()
+            || self.tables.values().any(TableNames::hides_anything)
     }
 
     /// Returns the names in an offset's `metadata`. OIDs count only if the offset `is_of_this_database`.
@@ -142,6 +150,7 @@ impl HiddenNames {
             Self::default()
         });
         if !is_of_this_database {
+            names.displaced.clear();
             for table in names.tables.values_mut() {
                 table.move_to(UNKNOWN_OID);
             }

@@ -12,7 +12,7 @@ use crate::source::row::Relation;
 use crate::source::{ColumnRule, Hiding, ResolvedTable, TableRouting};
 
 const IN_KEY: &str = "is hidden in the value, but is published in the key; name other columns of the replica \
-    identity in message.key.columns, or change the rule so that it shows the column";
+    identity in message.key.columns, change the rule so that it shows the column, or leave the table out";
 
 const NOT_A_FIELD: &str = "the record has no such field at that transform; put the transform after the \
     unwrapping, and before any that renames the field";

@@ -15,7 +15,7 @@ pub(crate) enum Matching {
     IgnoringCase,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct NamedEntry {
     pub(crate) property: String,
     pub(crate) text: String,

@@ -258,7 +258,7 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
         wait_attention(&mut walpost, "column public.old.ssn is no longer hidden");
         wait_attention(
             &mut walpost,
-            "item_b of public.item, so walpost does not add it",
+            "item_b.card is no longer hidden, so walpost does not add the table",
         );
         assert_eq!(summary(tail(&scene, "old").complete()), "");
         assert_eq!(rows(&scene, "item_b"), [masked(4)]);

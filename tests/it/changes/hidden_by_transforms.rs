@@ -120,10 +120,7 @@ fn a_table_that_has_lost_a_transform_gets_no_repair_and_no_snapshot() {
 
 #[test]
 fn a_table_that_is_renamed_during_an_upgrade_gets_no_snapshot_without_its_transform() {
-    const LOSSES: [&str; 2] = [
-        "column public.old.card is no longer hidden",
-        "column public.item.card is no longer hidden",
-    ];
+    const LOSS: &str = "the offset has lost its record of earlier masks and filters";
     let mut scene = scene("upgraded_transform");
     scene.sql(TABLES);
     scene.sql("create table item_c partition of item for values in (3)");
@@ -142,14 +139,11 @@ fn a_table_that_is_renamed_during_an_upgrade_gets_no_snapshot_without_its_transf
          alter table item_a rename to item_b",
     );
     let mut walpost = start(&scene, &connector, &["table_withheld"]);
-    for loss in LOSSES {
-        walpost.wait_complaint(&[loss]);
-    }
-    assert_eq!(last_row(&scene, "other", 1)["card"], "shown");
+    walpost.wait_complaint(&[LOSS]);
     walpost.stop();
-    for table in ["old", "item_b"] {
+    for table in ["old", "other", "item_b"] {
         assert!(tail(&scene, table).complete().is_empty(), "{table}");
     }
     let checked = run_files(&["check"], &scene.worker(), &[&connector]);
-    checked.expect(0).warns(&LOSSES);
+    checked.expect(0).warns(&[LOSS]);
 }

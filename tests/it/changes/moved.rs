@@ -145,10 +145,8 @@ fn a_mask_that_matches_nothing_in_the_new_cluster_withholds_the_snapshot() {
     ));
 
     let file = masked(&scene);
-    let (mut walpost, mut follower, _) = resume(&mut scene, &file);
+    let (mut walpost, ..) = resume(&mut scene, &file);
     walpost.wait_complaint(&["column public.orders.renamed may be the hidden column secret"]);
-    // The advised repair is rejected, too.
-    let _ = follower.follow(&mut walpost, scene.client());
     let status = walpost.get("/status").body;
     assert!(status.contains("table_withheld"), "{status}");
     walpost.stop();

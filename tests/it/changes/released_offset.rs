@@ -15,8 +15,12 @@ pub(super) fn downgrade_offset(scene: &Scene) {
     let mut known: Value = serde_json::from_str(offset[KNOWN].as_str().unwrap()).unwrap();
     let members = known.as_object_mut().unwrap();
     members.remove("published").unwrap();
-    members.remove("restrictions");
     members.remove("migrations");
+    offset
+        .as_object_mut()
+        .unwrap()
+        .remove("walpost_hidden_names")
+        .unwrap();
     offset[KNOWN] = known.to_string().into();
     consumer::write(&bootstrap, &topic, last.key_text(), &*offset.to_string());
 }

@@ -14,6 +14,8 @@ pub(super) enum Doubt {
     Renamed(String),
     /// The hidden column of this name is missing or has moved, and nothing shows that this is another one.
     MayBeRenamed(String),
+    /// The hidden column of this name may have taken a name that the accept list has for another column.
+    TookAcceptedName(String),
     /// The table has lost its column list, which may have left this column out.
     MayBeUnlisted,
     /// It is new in a table that hides another column.

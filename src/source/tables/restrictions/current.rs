@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use super::hiding::Hiding;
 use super::seen::{Membership, Output, SeenTable};
 use crate::common::error::Failure;
-use crate::config::SourceConnector;
+use crate::config::{SourceConnector, Transform};
 use crate::offset::{ExcludedTable, Treatment};
 use crate::postgres::LockWait;
 use crate::postgres::row::Column;
@@ -139,6 +139,7 @@ impl Restrictions {
             }
         }
         if connector.change_events.is_some() {
+            restrictions.add_fields_without_effect(connector);
             for (oid, (name, is_partition)) in &selection.excluded {
                 restrictions.excluded.push(ExcludedTable {
                     oid: *oid,
@@ -149,6 +150,22 @@ impl Restrictions {
             }
         }
         Ok(restrictions)
+    }
+
+    fn add_fields_without_effect(&mut self, connector: &SourceConnector) {
+        let mismatch = &connector.routing.columns.mismatch;
+        let transforms = connector.routing.transforms.iter();
+        let conditional = transforms.filter(|it| it.predicate.is_some() && mismatch.fails);
+        for (property, field) in conditional.flat_map(Transform::hidden_fields) {
+            let is_hidden = |seen: &SeenTable| {
+                let column = seen.column(field);
+                column.is_some_and(|it| it.treatment != Some(Treatment::Published))
+            };
+            if !mismatch.may_be_absent(field) && !self.of_change_events().any(is_hidden) {
+                self.unmatched
+                    .push(UnmatchedRule::without_effect(property, field.clone()));
+            }
+        }
     }
 
     /// Adds the conditions of the row filters. A table that is locked keeps the condition that the offset has, because

@@ -54,6 +54,7 @@ impl Review {
         let names = earlier.names_at_start(connector, &listed);
         let mut losses = listed.losses_since(connector, earlier, &names);
         losses.retain(LostRestriction::stops_connector);
+        spare_empty_tables(catalog, &mut losses).await;
         if losses.iter().any(|it| it.urgency == Urgency::IfAdded) {
             let coverage = Box::pin(read_coverage(catalog, connector, routing, earlier)).await?;
             for loss in losses
@@ -95,6 +96,22 @@ impl Review {
             }
         }
         has_changed
+    }
+}
+
+/// An empty table with hidden names is often a partition that is about to be attached, so it may wait for a row.
+async fn spare_empty_tables(catalog: Catalog<'_>, losses: &mut [LostRestriction]) {
+    let copies = Vec::from_iter(losses.iter_mut().filter(|it| it.may_be_copy()));
+    if copies.is_empty() {
+        return;
+    }
+    let oids = Vec::from_iter(copies.iter().map(|it| it.sender));
+    // A locked table counts as empty until the next listing. Its rows are judged in any case.
+    let storage = catalog.storage(oids).await.unwrap_or_default();
+    for loss in copies {
+        if storage.get(&loss.sender).is_none_or(|it| it.bytes == 0) {
+            loss.urgency = Urgency::Never;
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::config::SourceConnector;
 use crate::source::TableRouting;
-use crate::source::resolved::ColumnRule;
+use crate::source::resolved::{ColumnRule, RuleNames};
 use crate::source::row::{Relation, TableFacts};
 
 /// How much of a column stays out of its records.
@@ -23,6 +23,15 @@ impl Hiding {
             Self::Nothing
         }
     }
+}
+
+/// Whether a rule or a transform would hide a column `name` of the table. An include list does not count.
+pub(super) fn is_mentioned(connector: &SourceConnector, table: &RuleNames, name: &str) -> bool {
+    let rules = &connector.routing.columns;
+    let mut rule = table.rule(rules, name);
+    rule.is_shown |= !rules.filter.include.is_empty();
+    let mut fields = connector.hidden_fields();
+    Hiding::of(&rule) > Hiding::Nothing || fields.any(|(_, field)| field == name)
 }
 
 /// Finds what the transforms hide of each column. The caller provides it, because `source` knows no records.

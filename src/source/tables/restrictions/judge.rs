@@ -4,20 +4,21 @@ use std::collections::HashMap;
 
 use super::columns::{ColumnComparison, Doubt};
 use super::current::Restrictions;
-use super::hiding::Hiding;
+use super::hiding::{Hiding, is_mentioned};
 use super::loss::{Cause, UndecidedColumn};
 use super::seen::{Output, SeenColumn, SeenTable};
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
 use crate::source::named::UnmatchedRule;
+use crate::source::resolved::RuleNames;
 
 pub(super) struct Judge<'a> {
     connector: &'a SourceConnector,
     names: &'a HiddenNames,
     unmatched: &'a [UnmatchedRule],
-    /// By column name, the `schema.table` of a table that hides it best, and how.
-    hidden: HashMap<&'a str, (Treatment, &'a str)>,
+    /// By column name in lower case, the `schema.table` of a table that hides it best, and how.
+    hidden: HashMap<String, (Treatment, &'a str)>,
 }
 
 impl HiddenNames {
@@ -27,7 +28,8 @@ impl HiddenNames {
         let named = self.tables.get(seen.label());
         let mut earlier = Vec::from_iter(named);
         if named.is_none_or(|it| it.oid != seen.oid) {
-            earlier.extend(self.tables.values().find(|it| it.oid == seen.oid));
+            let mut tables = self.tables.values().chain(&self.displaced);
+            earlier.extend(tables.find(|it| it.oid == seen.oid));
         }
         if earlier.is_empty() {
             let family = self.tables.iter().filter(|(name, table)| {
@@ -91,9 +93,12 @@ impl<'a> Judge<'a> {
         judge
     }
 
-    fn add_hidden(&mut self, table: &'a str, column: &'a str, treatment: Treatment) {
+    fn add_hidden(&mut self, table: &'a str, column: &str, treatment: Treatment) {
         if treatment > Treatment::Published {
-            let best = self.hidden.entry(column).or_insert((treatment, table));
+            let best = self
+                .hidden
+                .entry(column.to_lowercase())
+                .or_insert((treatment, table));
             *best = (treatment, table).max(*best);
         }
     }
@@ -191,6 +196,28 @@ impl<'a> Judge<'a> {
         })
     }
 
+    /// An entry that was written for another column is no decision, while the file still means to hide this one.
+    fn doubt_of_accepted(
+        &self,
+        seen: &SeenTable,
+        earlier: &[&TableNames],
+        column: &SeenColumn,
+        treatment: Treatment,
+    ) -> Option<Doubt> {
+        earlier.iter().find_map(|table| {
+            table
+                .columns
+                .get(&column.name)
+                .filter(|it| it.is_accepted)?;
+            let doubt = ColumnComparison::new(table, seen, treatment).doubt(column)?;
+            let (Doubt::Renamed(hidden) | Doubt::MayBeRenamed(hidden)) = doubt else {
+                return None;
+            };
+            let names = RuleNames::from_names(seen.names.clone());
+            is_mentioned(self.connector, &names, &hidden).then_some(Doubt::TookAcceptedName(hidden))
+        })
+    }
+
     fn doubt(
         &self,
         seen: &SeenTable,
@@ -200,8 +227,8 @@ impl<'a> Judge<'a> {
     ) -> Option<Doubt> {
         let rules = &self.connector.routing.columns;
         let name = &column.name;
-        if rules.mismatch.accepts_exactly(&seen.names, name) {
-            return None;
+        if column.is_accepted {
+            return self.doubt_of_accepted(seen, earlier, column, treatment);
         }
         let mut truncations = rules.truncate.iter().flat_map(|(_, patterns)| patterns);
         let has_own_rule = treatment == Treatment::Partial
@@ -213,7 +240,7 @@ impl<'a> Judge<'a> {
         let comparisons = Vec::from_iter(comparisons.filter(ColumnComparison::is_needed));
         if comparisons.is_empty() {
             let is_known = earlier.iter().any(|it| it.columns.contains_key(name));
-            let (hidden_as, table) = *self.hidden.get(name.as_str())?;
+            let (hidden_as, table) = *self.hidden.get(&name.to_lowercase())?;
             // A pattern that also fits the hidden column is meant for other names, so it lets no copy through.
             let is_meant = !earlier.is_empty()
                 || column.is_chosen

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use super::current::{ListedTable, Restrictions};
+use super::hiding::is_mentioned;
 use super::judge::Judge;
 use super::seen::{Output, SeenTable};
 use crate::config::SourceConnector;
 use crate::offset::{ColumnName, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
 use crate::source::resolved::RuleNames;
-use crate::source::tables::Hiding;
 
 /// How many excluded tables are remembered. The oldest are kept, since newer ones are often staging tables.
 const EXCLUDED_MAX: usize = 5_000;
@@ -38,6 +38,7 @@ impl TableNames {
                     number: number.or(earlier.and_then(|it| it.number)),
                     is_former: false,
                     is_dropped: false,
+                    is_accepted: column.is_accepted && earlier.is_none_or(|it| it.is_accepted),
                 };
                 self.columns.insert(column.name.clone(), learned);
             }
@@ -79,16 +80,9 @@ impl TableNames {
         let mut names = vec![label.to_owned()];
         names.extend_from_slice(&self.roots);
         let names = RuleNames::from_names(names);
-        let rules = &connector.routing.columns;
         self.columns.retain(|name, column| {
             let is_by_rule = matches!(column.treatment, Treatment::Partial | Treatment::Hidden);
-            if !is_by_rule || (exists && !column.is_former) {
-                return true;
-            }
-            let mut rule = names.rule(rules, name);
-            rule.is_shown |= !rules.filter.include.is_empty();
-            let mut fields = connector.hidden_fields();
-            Hiding::of(&rule) > Hiding::Nothing || fields.any(|(_, field)| field == name)
+            !is_by_rule || (exists && !column.is_former) || is_mentioned(connector, &names, name)
         });
     }
 }
@@ -126,7 +120,12 @@ impl HiddenNames {
                 former.move_to(UNKNOWN_OID);
             }
         }
-        self.tables.insert(seen.label().clone(), names);
+        self.displaced.retain(|it| it.oid != seen.oid);
+        let replaced = self.tables.insert(seen.label().clone(), names);
+        self.displaced.extend(
+            replaced
+                .filter(|it| it.oid != seen.oid && it.oid != UNKNOWN_OID && it.hides_anything()),
+        );
         true
     }
 
@@ -171,6 +170,8 @@ impl HiddenNames {
         self.excluded
             .retain(|it| it.oid == UNKNOWN_OID || undecided.contains(&it.oid));
         self.add_excluded(listed);
+        self.displaced
+            .retain(|it| listed.existing.contains(&it.oid));
         self.forget_vanished(&present, &undecided);
     }
 
@@ -201,7 +202,7 @@ impl HiddenNames {
             return false;
         };
         // The table's columns have not passed, so it gets no entry of its own.
-        for table in self.tables.values_mut() {
+        for table in self.tables.values_mut().chain(&mut self.displaced) {
             if let Some(own) = table.row_filter.as_mut().filter(|it| **it == filter) {
                 own.was_absent = true;
             }

@@ -66,7 +66,8 @@ pub(super) enum Urgency {
     IfAdded,
     /// A snapshot or a recovery would read this outbox, although the publication lacks it.
     AtStart,
-    /// A detached partition usually gets no further change, and a migration may still add a table with its filter.
+    /// A detached partition usually gets no further change, and a migration may still attach an empty table, or add a
+    /// table with its filter.
     Never,
 }
 
@@ -126,6 +127,12 @@ impl LostRestriction {
 
     pub(in crate::source::tables) fn is_unconfirmed(&self) -> bool {
         matches!(self.cause, Cause::Unconfirmed)
+    }
+
+    /// Whether nothing speaks against the table but the names of its columns.
+    pub(super) fn may_be_copy(&self) -> bool {
+        let is_elsewhere = |it: &UndecidedColumn| matches!(it.doubt, Doubt::HiddenElsewhere(_));
+        matches!(&self.cause, Cause::Columns(columns) if columns.iter().all(is_elsewhere))
     }
 
     /// Whether adding `table` to the publication would publish the values.
@@ -260,7 +267,9 @@ fn of_columns(connector: &SourceConnector, columns: &[UndecidedColumn]) -> Diagn
     let describe = |UndecidedColumn { path, doubt }: &UndecidedColumn| match doubt {
         Doubt::WasHidden => format!("column {path} is no longer hidden"),
         Doubt::Renamed(name) => format!("column {path} was hidden as {name}"),
-        Doubt::MayBeRenamed(name) => format!("column {path} may be the hidden column {name}"),
+        Doubt::MayBeRenamed(name) | Doubt::TookAcceptedName(name) => {
+            format!("column {path} may be the hidden column {name}")
+        }
         Doubt::MayBeUnlisted => format!("column {path} may have been outside a column list"),
         Doubt::New => format!("column {path} is new in a table that hides another"),
         Doubt::HiddenElsewhere(other) => {
@@ -270,9 +279,15 @@ fn of_columns(connector: &SourceConnector, columns: &[UndecidedColumn]) -> Diagn
     let paths = Vec::from_iter(columns.iter().map(|it| it.path.as_str()));
     let summary = some_of(columns.iter().map(describe), DESCRIBED_COLUMNS);
     let rules = &connector.routing.columns;
-    rules
-        .with_decision(Diagnostic::new(summary), &paths, &paths)
-        .see(COLUMNS_PAGE)
+    let mut problem = rules.with_decision(Diagnostic::new(summary), &paths, &paths);
+    for UndecidedColumn { path, doubt } in columns {
+        if let Doubt::TookAcceptedName(hidden) = doubt {
+            problem = problem.detail(format!(
+                "The accept list has {path} for an earlier column, so to publish the values, also take {hidden} out of the rules."
+            ));
+        }
+    }
+    problem.see(COLUMNS_PAGE)
 }
 
 fn of_exclusion(

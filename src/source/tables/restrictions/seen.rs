@@ -45,6 +45,8 @@ pub(super) struct SeenColumn {
     pub(super) is_key: bool,
     /// A list of the columns to publish has its name.
     pub(super) is_chosen: bool,
+    /// The accept list has its exact name.
+    pub(super) is_accepted: bool,
 }
 
 /// How the publication has a table now.
@@ -147,6 +149,11 @@ impl SeenTable {
                 },
                 by_transform: transformed[at],
                 is_key: column.key && relation.replica_identity != b'f',
+                is_accepted: connector
+                    .routing
+                    .columns
+                    .mismatch
+                    .accepts_exactly(&names, &column.name),
                 is_chosen: if_unnamed[at] > transformed[at]
                     || included.any(|it| it.spells_column(&names, &column.name)),
             });

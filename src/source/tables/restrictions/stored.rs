@@ -261,7 +261,11 @@ impl HiddenNames {
     fn accept_plain_tables(&mut self, listed: &Restrictions) {
         let hidden = self.tables.values().flat_map(TableNames::hidden_columns);
         let hidden: HashSet<String> = hidden.map(|(name, _)| name.clone()).collect();
-        let hiding = self.tables.values().filter(|it| it.hides_columns());
+        let hiding = self
+            .tables
+            .values()
+            .chain(&self.displaced)
+            .filter(|it| it.hides_columns());
         let hiding: HashSet<u32> = hiding.map(|it| it.oid).collect();
         for ListedTable { seen, .. } in listed.with_output() {
             let table = self.tables.get_mut(seen.label());

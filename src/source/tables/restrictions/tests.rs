@@ -109,7 +109,7 @@ fn list(connector: &SourceConnector, tables: &[Table]) -> Restrictions {
         }
     }
     let mismatch = &connector.routing.columns.mismatch;
-    for entry in &connector.named {
+    for entry in connector.named.iter() {
         let rule = UnmatchedRule::of(entry);
         let has_match = listed.tables.iter().any(|ListedTable { seen, .. }| {
             let mut names = seen.names.iter();
@@ -272,6 +272,29 @@ fn a_hidden_column_is_caught_under_a_published_name() {
 }
 
 #[test]
+fn an_accepted_name_does_not_cover_the_hidden_column_that_takes_it() {
+    let accepted = (ACCEPT, "s.item.extra");
+    let mut stored = Stored::after(&[EXCLUDED], &[ITEM]);
+    assert_eq!(
+        stored.start(
+            &[EXCLUDED, accepted],
+            &[table(1, "item", "id note ssn extra")]
+        ),
+        ""
+    );
+    let taken = [table(1, "item", "id note extra -")];
+    assert_eq!(
+        stored.stop(&[EXCLUDED, accepted], &taken),
+        "column s.item.extra may be the hidden column ssn"
+    );
+    assert_eq!(stored.stop(&[accepted], &taken), "");
+    assert_eq!(
+        stored.stop(&[(EXCLUDED.0, "s.item.ssn,s.item.extra"), accepted], &taken),
+        ""
+    );
+}
+
+#[test]
 fn a_restored_table_is_judged_by_its_names() {
     let stored = Stored::after(&[EXCLUDED, WILDCARD], &[ITEM]).in_another_database();
     let restored = |columns| stored.stop(&[EXCLUDED, WILDCARD], &[table(9, "item", columns)]);
@@ -303,6 +326,23 @@ fn a_later_table_must_not_publish_a_name_that_is_hidden_elsewhere() {
         stored.stop(&[EXCLUDED, (ACCEPT, "s.backup.ssn")], &copied),
         ""
     );
+}
+
+#[test]
+fn a_table_keeps_its_names_when_another_takes_its_place() {
+    let warning = [EXCLUDED, ("column.rule.mismatch.strategy", "warn")];
+    let mut stored = Stored::after(&warning, &[ITEM]);
+    let swapped = [
+        table(2, "item", "id note ssn"),
+        table(1, "old", "id note ssn"),
+    ];
+    assert_eq!(stored.start(&warning, &swapped), "");
+    assert_eq!(
+        stored.stop(&[EXCLUDED], &swapped),
+        "column s.old.ssn is no longer hidden"
+    );
+    assert_eq!(stored.start(&warning, &swapped[..1]), "");
+    assert_eq!(stored.names().displaced, []);
 }
 
 #[test]

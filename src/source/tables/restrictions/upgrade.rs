@@ -149,5 +149,6 @@ fn column_name(treatment: Treatment, number: Option<i16>) -> ColumnName {
         number,
         is_former: false,
         is_dropped: false,
+        is_accepted: false,
     }
 }

@@ -260,7 +260,7 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
         .set("migration.strategy", "snapshot")
         .set("migration.snapshot.max.rows", "10")
         .set("column.exclude.list", "public.hiding.note")
-        .set("column.rule.mismatch.accept.list", "public.hiding.a")
+        .set("column.rule.mismatch.accept.list", "public[.]hiding[.].*")
         .set("snapshot.include.collection.list", "public.[^u].*");
     let mut site = start(scene, connector, &Pauses::new());
     site.scene.sql(
