@@ -125,6 +125,7 @@ mod tests {
     #[test]
     fn every_property_that_seems_to_name_tables_or_columns_has_a_row() {
         let name_others = [
+            "column.rule.absent.list",
             "datatype.propagate.source.type",
             "message.prefix.include.list",
             "message.prefix.exclude.list",
