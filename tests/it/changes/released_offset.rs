@@ -19,8 +19,7 @@ pub(super) fn downgrade_offset(scene: &Scene) {
     offset
         .as_object_mut()
         .unwrap()
-        .remove("walpost_hidden_names")
-        .unwrap();
+        .remove("walpost_hidden_names");
     offset[KNOWN] = known.to_string().into();
     consumer::write(&bootstrap, &topic, last.key_text(), &*offset.to_string());
 }

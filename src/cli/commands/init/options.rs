@@ -34,25 +34,25 @@ pub(crate) struct InitRequest {
     /// Do not prompt: accept the defaults and create missing objects.
     #[arg(short, long)]
     pub(super) yes: bool,
-    /// Overwrite existing files, except that of a connector with another name on the same database.
+    /// Overwrite files, except that of another connector on the same database.
     #[arg(long)]
     pub(super) force: bool,
     /// Generate a complete example: an outbox, a read model and a script.
     #[arg(long)]
     pub(super) sample: bool,
-    /// Write no file, and create what this source connector needs and the database lacks. Without a database option
-    /// or variable, connect as the file does.
+    /// Write no file, and create what this source connector lacks. Without a database option or variable, connect as
+    /// the file does.
     #[arg(long = "for", value_name = "FILE", help_heading = "Existing file")]
     #[arg(conflicts_with_all = [
         "output", "force", "sample", "bootstrap_servers", "tables", "change_events", "schemas", "slot", "cleanup",
         "RelayOptions",
     ])]
     pub(super) for_file: Option<PathBuf>,
-    /// With --for, also drop the slot with its undelivered events and delete the offset, so that the next start
+    /// Also drop the slot with its undelivered events and delete the offset, so that the next start
     /// publishes the existing rows. Asks first.
     #[arg(long, help_heading = "Existing file")]
     pub(super) start_over: bool,
-    /// With --for, add a table with hidden columns although another slot may use the publication. --yes does not.
+    /// Add a table with hidden columns although another slot may read it.
     #[arg(long, requires = "for_file", help_heading = "Existing file")]
     pub(super) accept_other_readers: bool,
     /// libpq or JDBC URL [default: PGHOST, PGPORT, PGUSER and PGDATABASE]. As in psql, PGSSLMODE,

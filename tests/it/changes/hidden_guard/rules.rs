@@ -95,6 +95,16 @@ fn a_mask_before_the_unwrapping_stops_a_first_start() {
     site.expect_failed_start(cause);
 
     site.set("transforms", "unwrap,mask");
+    site.set("transforms.mask.predicate", "item");
+    site.set("predicates", "item");
+    site.set(
+        "predicates.item.type",
+        "org.apache.kafka.connect.transforms.predicates.TopicNameMatches",
+    );
+    site.set("predicates.item.pattern", "public.item");
+    site.expect_failed_start("predicate matches the whole name");
+
+    site.set("predicates.item.pattern", ".*[.]public.item");
     let mut walpost = site.start();
     assert_eq!(
         site.scene.tail("public.item").exactly(1)[0].json(),

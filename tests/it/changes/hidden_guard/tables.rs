@@ -224,3 +224,27 @@ fn an_excluded_table_that_is_swapped_in_for_a_published_one_needs_no_decision() 
     );
     walpost.stop();
 }
+
+#[test]
+fn an_empty_table_that_becomes_a_partition_stops_nothing() {
+    let mut site = Site::new("prepared");
+    site.create_topic("item_2");
+    site.unset(TABLE_LIST);
+    site.set("publication.autocreate.mode", "disabled");
+    site.sql(&format!(
+        "drop table item; {ITEM} partition by list (id);
+         create table item_1 partition of item for values in (1); create publication $publication for all tables"
+    ));
+    let walpost = site.start();
+    site.stop(walpost);
+
+    site.sql("create table item_2 (like item including all)");
+    let mut walpost = site.start().allowing_codes(&["column_rule_mismatch"]);
+    walpost.wait_complaint(&["public.item_2.ssn", "stops before its next change"]);
+    site.sql("alter table item attach partition item_2 for values in (2)");
+    site.sql("insert into item values (2, 'b', $secret)");
+    site.scene.tail("public.item_2").at_least(1);
+    assert_eq!(site.rows("item_2"), json!([{"id": 2, "note": "b"}]));
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
