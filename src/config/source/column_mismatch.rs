@@ -119,8 +119,9 @@ impl ColumnRules {
         hideable: &[&str],
     ) -> Diagnostic {
         let accept = self.mismatch.accept_advice(paths.iter().copied());
+        let to_publish = format!("To publish the values, {accept} instead.");
         if hideable.is_empty() {
-            return problem.detail(format!("To publish the values, {accept} instead."));
+            return problem.detail(to_publish);
         }
         if self.filter.include.is_empty() {
             let value = ColumnMismatch::extended(&self.filter.exclude, hideable.iter().copied());
@@ -130,7 +131,7 @@ impl ColumnRules {
             problem =
                 problem.detail("To keep the values hidden, leave them out of column.include.list.");
         }
-        problem.detail(format!("To publish the values, {accept} instead."))
+        problem.detail(to_publish)
     }
 }
 

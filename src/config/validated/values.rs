@@ -29,7 +29,6 @@ pub(crate) struct ValueOptions {
 
 /// `binary.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are the property's values")]
 pub(crate) enum BinaryMode {
     Bytes,
     Base64,
@@ -39,7 +38,6 @@ pub(crate) enum BinaryMode {
 
 /// `decimal.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are the property's values")]
 pub(crate) enum DecimalMode {
     Precise,
     Double,
@@ -48,7 +46,6 @@ pub(crate) enum DecimalMode {
 
 /// `time.precision.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are the property's values")]
 pub(crate) enum TimeMode {
     Adaptive,
     AdaptiveTimeMicroseconds,
@@ -60,7 +57,6 @@ pub(crate) enum TimeMode {
 
 /// `interval.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are the property's values")]
 pub(crate) enum IntervalMode {
     Numeric,
     String,
@@ -68,7 +64,6 @@ pub(crate) enum IntervalMode {
 
 /// `hstore.handling.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are the property's values")]
 pub(crate) enum HstoreMode {
     Json,
     Map,
@@ -87,7 +82,6 @@ pub(crate) enum FailureMode {
 
 /// `*.name.adjustment.mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are the property's values")]
 pub(crate) enum NameAdjustment {
     None,
     Avro,

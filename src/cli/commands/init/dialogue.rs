@@ -87,6 +87,12 @@ impl Dialogue {
         })
     }
 
+    /// For a step that can do harm: every answer but yes means no.
+    pub(super) fn agrees(&mut self, question: &str) -> Result<bool, Failure> {
+        let answer = self.ask(&format!("{question} Answer yes or no"), "no")?;
+        Ok(["y", "yes"].contains(&answer.to_lowercase().as_str()))
+    }
+
     /// An answer that has no default, so an empty line repeats the question.
     pub(super) fn require(&mut self, question: &str) -> Result<String, Failure> {
         loop {

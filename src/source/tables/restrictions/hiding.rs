@@ -1,6 +1,7 @@
 //! How well a column is hidden, by a `column.*` rule or by the chain of transforms.
 
 use crate::config::SourceConnector;
+use crate::offset::Treatment;
 use crate::source::TableRouting;
 use crate::source::resolved::{ColumnRule, RuleNames};
 use crate::source::row::{Relation, TableFacts};
@@ -23,15 +24,28 @@ impl Hiding {
             Self::Nothing
         }
     }
+
+    /// How a column rule would hide a column `name` of the table. An include list does not count.
+    pub(super) fn by_rule(connector: &SourceConnector, table: &RuleNames, name: &str) -> Self {
+        let rules = &connector.routing.columns;
+        let mut rule = table.rule(rules, name);
+        rule.is_shown |= !rules.filter.include.is_empty();
+        Self::of(&rule)
+    }
+
+    pub(super) fn treatment(self) -> Treatment {
+        match self {
+            Self::Nothing => Treatment::Published,
+            Self::Part => Treatment::Partial,
+            Self::All => Treatment::Hidden,
+        }
+    }
 }
 
 /// Whether a rule or a transform would hide a column `name` of the table. An include list does not count.
 pub(super) fn is_mentioned(connector: &SourceConnector, table: &RuleNames, name: &str) -> bool {
-    let rules = &connector.routing.columns;
-    let mut rule = table.rule(rules, name);
-    rule.is_shown |= !rules.filter.include.is_empty();
-    let mut fields = connector.hidden_fields();
-    Hiding::of(&rule) > Hiding::Nothing || fields.any(|(_, field)| field == name)
+    Hiding::by_rule(connector, table, name) > Hiding::Nothing
+        || connector.hidden_fields().any(|(_, field)| field == name)
 }
 
 /// Finds what the transforms hide of each column. The caller provides it, because `source` knows no records.

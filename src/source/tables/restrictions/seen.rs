@@ -138,15 +138,11 @@ impl SeenTable {
         let mut columns = Vec::new();
         for (at, (column, rule)) in relation.columns.iter().zip(rules).enumerate() {
             let is_left_out = !rule.is_shown && !lists.include.is_empty();
+            let hiding = Hiding::of(rule).max(transformed[at]);
             let mut included = lists.include.iter();
             columns.push(SeenColumn {
                 name: column.name.clone(),
-                treatment: match Hiding::of(rule).max(transformed[at]) {
-                    _ if is_left_out => None,
-                    Hiding::Nothing => Some(Treatment::Published),
-                    Hiding::Part => Some(Treatment::Partial),
-                    Hiding::All => Some(Treatment::Hidden),
-                },
+                treatment: (!is_left_out).then(|| hiding.treatment()),
                 by_transform: transformed[at],
                 is_key: column.key && relation.replica_identity != b'f',
                 is_accepted: connector

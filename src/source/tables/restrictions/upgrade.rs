@@ -133,14 +133,8 @@ fn add_restriction(
 
 /// How a column rule hides `column`. An include list does not count.
 fn by_rule(connector: &SourceConnector, tables: &[String], column: &str) -> Option<Treatment> {
-    let rules = &connector.routing.columns;
-    let mut rule = RuleNames::from_names(tables.to_vec()).rule(rules, column);
-    rule.is_shown |= !rules.filter.include.is_empty();
-    match Hiding::of(&rule) {
-        Hiding::Nothing => None,
-        Hiding::Part => Some(Treatment::Partial),
-        Hiding::All => Some(Treatment::Hidden),
-    }
+    let hiding = Hiding::by_rule(connector, &RuleNames::from_names(tables.to_vec()), column);
+    (hiding > Hiding::Nothing).then(|| hiding.treatment())
 }
 
 fn column_name(treatment: Treatment, number: Option<i16>) -> ColumnName {

@@ -17,8 +17,7 @@ pub(super) fn confirm(
     }
     if dialogue.asks() && !request.print_sql {
         dialogue.warn(risk);
-        let answer = dialogue.ask("Add the tables anyway? Answer yes or no", "no")?;
-        if ["y", "yes"].contains(&answer.to_lowercase().as_str()) {
+        if dialogue.agrees("Add the tables anyway?")? {
             return Ok(());
         }
         return Err(Failure::config("the tables were not added"));

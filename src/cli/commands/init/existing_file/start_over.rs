@@ -87,8 +87,7 @@ pub(super) async fn confirm_and_run(
                 "cannot prompt without a terminal; give --yes to start over",
             )));
         }
-        let answer = dialogue.ask("Start over? Answer yes or no", "no")?;
-        if !["y", "yes"].contains(&answer.to_lowercase().as_str()) {
+        if !dialogue.agrees("Start over?")? {
             return Err(Failure::config("nothing was changed"));
         }
     }
