@@ -40,7 +40,9 @@ pub(super) struct Deployment<'a> {
 impl<'a> Deployment<'a> {
     pub(super) fn new(kafka: &'a Kafka, plan: &'a Plan) -> Self {
         let name = random::name("shop");
-        let postgres = Postgres::private(SETTINGS);
+        let tracks_commits = if plan.tracks_commits { "on" } else { "off" };
+        let settings = [SETTINGS, &[("track_commit_timestamp", tracks_commits)]].concat();
+        let postgres = Postgres::private(&settings);
         postgres.create_database(&name);
         let directory = cleanup::folder("config");
         let worker_file = worker(kafka, &name, plan).write(&directory);
@@ -58,6 +60,7 @@ impl<'a> Deployment<'a> {
         match plan.file {
             File::Init => deployment.init(),
             File::Debezium => deployment.write_debezium_file(),
+            File::Bare => deployment.write_bare_file(),
         }
         deployment
     }
@@ -89,15 +92,27 @@ impl<'a> Deployment<'a> {
         command::run(&arguments).expect(0);
     }
 
-    fn write_debezium_file(&self) {
-        let class = "io.debezium.connector.postgresql.PostgresConnector";
-        let common = Connector::new(&self.name, &[("connector.class", class)])
-            .set("plugin.name", "pgoutput")
-            .set("database.hostname", "127.0.0.1")
+    fn connector_of_database(&self) -> Connector {
+        Connector::new(&self.name, &[("database.hostname", "127.0.0.1")])
             .set("database.port", &self.postgres.port().to_string())
             .set("database.user", USER)
             .set("database.password", PASSWORD)
             .set("database.dbname", &self.database)
+    }
+
+    fn write_bare_file(&self) {
+        let connector = self
+            .connector_of_database()
+            .set("table.include.list", "public.outbox");
+        std::fs::write(&self.connector_file, connector.json()).unwrap();
+    }
+
+    fn write_debezium_file(&self) {
+        let class = "io.debezium.connector.postgresql.PostgresConnector";
+        let common = self
+            .connector_of_database()
+            .set("connector.class", class)
+            .set("plugin.name", "pgoutput")
             .set("topic.prefix", &self.name)
             .set("publication.autocreate.mode", "filtered");
         let connector = match self.plan.tables {

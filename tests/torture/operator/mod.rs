@@ -1,5 +1,6 @@
 //! `MODE=operator`: operations on a connector and its servers, after which the test takes the steps that walpost
-//! gives. Delivery must resume, and Kafka must match the tables unless the status says what may be missing.
+//! gives. Delivery must resume, and Kafka must match the tables unless the status says what may be missing. A key's
+//! outbox events must be in commit order, apart from those of a snapshot and of a step that accepts another order.
 //!
 //! The rounds share only the broker, so a run continues after a failure.
 

@@ -1,12 +1,13 @@
 //! Judges the status by comparing the tables with the topics that the connector's file names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use super::deployment::Deployment;
 use super::plan::Operation;
-use super::tables::{CHANGE_TABLES, Tables};
+use super::tables::{CHANGE_TABLES, Load, Tables};
+use crate::support::advice::Step;
 use crate::support::table_oracle::problems;
 use crate::support::{Record, Tail};
 
@@ -40,10 +41,14 @@ pub(super) struct Oracle {
     deleted_events: Vec<String>,
     /// The keys that a connector which has started over has found in its topics without a row.
     inherited_orphans: Vec<String>,
+    /// How many of the first events may be out of order. `None` while a snapshot or a step can add to them.
+    unordered_events: Option<usize>,
 }
 
 impl Oracle {
-    pub(super) fn note_stream(&mut self) {
+    pub(super) fn note_stream(&mut self, load: &Load) {
+        self.unordered_events
+            .get_or_insert_with(|| load.lock_order().len());
         self.has_unbroken_stream = true;
         self.since_stream = Some(Vec::new());
     }
@@ -51,6 +56,9 @@ impl Oracle {
     pub(super) fn note_operation(&mut self, operation: Operation, has_slot: bool) {
         self.operations.push(operation);
         self.has_lost_slot |= !has_slot;
+        if self.can_lead_to_snapshot(operation) {
+            self.unordered_events = None;
+        }
         // docs/offsets-reference.md names these limits: an unfinished first snapshot, and a new host as well.
         self.has_unprovable_rename |= match &mut self.since_stream {
             Some(operations) => {
@@ -61,11 +69,58 @@ impl Oracle {
             None => operation == Operation::RenameDatabase,
         };
         // The advice after a gap says that it loses deleted rows.
-        if !is_harmless(operation) && !matches!(operation, Operation::Unpublish | Operation::Poison)
-        {
+        let keeps_stream = matches!(
+            operation,
+            Operation::Rename | Operation::Unpublish | Operation::Poison
+        );
+        if !is_harmless(operation) && !keeps_stream {
             self.has_unbroken_stream = false;
             self.deleted_events.clear();
         }
+    }
+
+    /// A connector takes a snapshot only without an offset.
+    fn can_lead_to_snapshot(&self, operation: Operation) -> bool {
+        let has_other_name = self
+            .operations
+            .iter()
+            .any(|operation| matches!(operation, Operation::Rename | Operation::NewPrefix));
+        matches!(operation, Operation::Reset | Operation::WipeKafka)
+            || (has_other_name && self.has_lost_slot)
+    }
+
+    /// With these steps, the operator accepts that events arrive after later ones of their keys.
+    pub(super) fn note_step(&mut self, step: &Step) {
+        let accepts_disorder = ["--force", "--repair", "snapshot."]
+            .iter()
+            .any(|part| step.text.contains(part));
+        if accepts_disorder {
+            self.unordered_events = None;
+        }
+    }
+
+    /// Panics unless each key's events have first arrived in the order of their commits. Returns whether it has
+    /// compared any.
+    pub(super) fn judge_order(&mut self, deployment: &Deployment<'_>, load: &Load) -> bool {
+        let order = load.lock_order();
+        let unordered = *self.unordered_events.get_or_insert(order.len());
+        let mut seen = BTreeSet::new();
+        let mut last_places = BTreeMap::new();
+        for record in read_outbox(deployment) {
+            let n = number(&record);
+            let place = order[unordered..].iter().position(|other| *other == n);
+            if let Some(place) = place
+                && seen.insert(n)
+                && let Some(last) = last_places.insert(record.key_text().to_owned(), place)
+            {
+                let later = order[unordered + last];
+                assert!(
+                    last < place,
+                    "event {n} has arrived after event {later}, which was committed later"
+                );
+            }
+        }
+        !seen.is_empty()
     }
 
     pub(super) fn note_deleted_event(&mut self, id: String) {
@@ -76,11 +131,7 @@ impl Oracle {
 
     /// Panics unless an operation explains a stop, a warning or a recovery.
     pub(super) fn expect_cause(&self, alarm: &str) {
-        let has_cause = self.operations.iter().any(|operation| {
-            !is_harmless(*operation)
-                || (*operation == Operation::Rename
-                    && alarm.starts_with("existing_rows_unverified"))
-        });
+        let has_cause = !self.operations.iter().copied().all(is_harmless);
         assert!(
             has_cause || self.has_unprovable_rename,
             "a false alarm: {alarm}"
@@ -153,7 +204,7 @@ impl Oracle {
 fn is_harmless(operation: Operation) -> bool {
     matches!(
         operation,
-        Operation::Kill | Operation::Rename | Operation::RenameDatabase | Operation::NewHost
+        Operation::Kill | Operation::RenameDatabase | Operation::NewHost
     )
 }
 
@@ -173,12 +224,21 @@ fn read(deployment: &Deployment<'_>, topics: &[String]) -> Vec<Record> {
     Tail::new(&deployment.kafka.bootstrap(), &topics).drain_existing()
 }
 
+fn read_outbox(deployment: &Deployment<'_>) -> Vec<Record> {
+    read(deployment, &[format!("outbox.event.{}", deployment.name)])
+}
+
+/// The `n` of an outbox event. Every committed row has it, so a record without it has been altered.
+fn number(record: &Record) -> u64 {
+    assert!(record.value.is_some(), "an event has become a tombstone");
+    record.json()["n"].as_u64().unwrap()
+}
+
 fn outbox_events(deployment: &Deployment<'_>) -> Rows {
-    let topic = format!("outbox.event.{}", deployment.name);
     let mut rows = Rows::new();
-    for record in read(deployment, &[topic]) {
+    for record in read_outbox(deployment) {
         let id = record.header("id").unwrap().to_owned();
-        rows.insert(id, record.json()["n"].as_i64().unwrap());
+        rows.insert(id, number(&record).try_into().unwrap());
     }
     rows
 }

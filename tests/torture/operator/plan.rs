@@ -4,7 +4,7 @@ use std::fmt;
 
 use fastrand::Rng;
 
-use super::tables::Tables;
+use super::tables::{Habit, Tables};
 use crate::plan::mixed;
 use crate::settings::Settings;
 use crate::support::checker::Promise;
@@ -13,8 +13,10 @@ use crate::support::checker::Promise;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum File {
     Init,
-    /// It has neither background verification nor automatic recovery, and walpost creates the publication.
+    /// It has no automatic recovery, and walpost creates the publication.
     Debezium,
+    /// It names only the database and the outbox, so every safety property has its default.
+    Bare,
 }
 
 /// How far the connector gets before the operation. It may exit or fail earlier.
@@ -123,6 +125,9 @@ pub(super) struct Plan {
     pub(super) is_hasty: bool,
     /// The concurrent writers. Without any, the tables change only around the operations.
     pub(super) writers: u8,
+    pub(super) habit: Habit,
+    /// Whether the server has `track_commit_timestamp`, from which a recovery learns the order of commits.
+    pub(super) tracks_commits: bool,
     pub(super) runs: Vec<Run>,
     /// Draws the writes.
     pub(super) seed: u64,
@@ -167,10 +172,10 @@ impl Plan {
         Self {
             number,
             tables,
-            file: if number % 4 < 2 {
-                File::Init
-            } else {
-                File::Debezium
+            file: match number % 8 {
+                0 | 1 | 5 => File::Init,
+                4 => File::Bare,
+                _ => File::Debezium,
             },
             is_exactly_once: match settings.delivery {
                 Some(promise) => promise == Promise::ExactlyOnce,
@@ -181,6 +186,8 @@ impl Plan {
             writers: if random.u8(..4) == 0 { 0 } else { 2 },
             runs,
             seed: random.u64(..),
+            habit: random.choice(Habit::ALL).unwrap(),
+            tracks_commits: random.bool(),
         }
     }
 
@@ -201,6 +208,7 @@ impl Plan {
         let file = match self.file {
             File::Init => "init",
             File::Debezium => "Debezium",
+            File::Bare => "a bare file",
         };
         let delivery = if self.is_exactly_once {
             "exactly once"
@@ -273,6 +281,12 @@ impl fmt::Display for Plan {
             "round {} ({setup}, {} writers",
             self.number, self.writers
         )?;
+        if self.tables == Tables::Outbox {
+            write!(f, " that {}", self.habit.name())?;
+        }
+        if self.tracks_commits {
+            f.write_str(", commit timestamps")?;
+        }
         if self.keeps_running {
             f.write_str(", --keep-running")?;
         }

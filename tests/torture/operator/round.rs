@@ -10,7 +10,7 @@ use super::journal::Journal;
 use super::oracle::Oracle;
 use super::plan::{Operation, Phase, Plan, Run};
 use super::process::Process;
-use super::tables::{Load, Writer};
+use super::tables::{Load, Tables, Writer};
 use crate::support::Kafka;
 use crate::support::advice::{self, Follower, State};
 use crate::support::command::Finished;
@@ -38,7 +38,7 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
     let mut deployment = Deployment::new(kafka, plan);
     journal.count(&format!("file: {}", plan.setup()));
     let mut random = Rng::with_seed(plan.seed);
-    let load = Load::new(plan.tables, &deployment.name, &mut deployment.client);
+    let load = Load::new(plan, &deployment.name, &mut deployment.client);
     let backup = take_backup(&mut deployment, None, &mut random);
     let mut writers = Vec::new();
     for _ in 0..plan.writers {
@@ -158,7 +158,7 @@ impl Round<'_> {
             self.await_delivery();
         }
         if self.process.is_streaming() {
-            self.oracle.note_stream();
+            self.oracle.note_stream(&self.load);
         }
         self.check_alarms();
     }
@@ -308,6 +308,7 @@ impl Round<'_> {
         }
         for step in &follower.taken {
             self.journal.count(&format!("step: {}", step.label()));
+            self.oracle.note_step(step);
         }
         if let Err(failure) = result {
             panic!("{failure}");
@@ -330,6 +331,11 @@ impl Round<'_> {
         self.follow_advice();
         let status = self.restart();
         self.check_alarms();
+        if self.plan.tables == Tables::Outbox
+            && self.oracle.judge_order(&self.deployment, &self.load)
+        {
+            self.journal.count("result: the order of keys was compared");
+        }
         let kafka = if self.oracle.judge(&mut self.deployment, &status) {
             "Kafka differs"
         } else {

@@ -1,13 +1,15 @@
 //! The application: its tables, and the transactions that write to them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use fastrand::Rng;
-use postgres::Client;
+use postgres::{Client, Error, Transaction};
+
+use super::plan::Plan;
 
 pub(super) const CHANGE_TABLES: [&str; 2] = ["items", "notes"];
 
@@ -26,6 +28,31 @@ const POISON_NUMBERS_FROM: u64 = 1_000_000;
 
 /// Only so many of the newest rows change. A later change of a row would hide the loss of an earlier one.
 const CHANGING_ROWS: u64 = 8;
+
+/// So few that the writers often meet at one aggregate.
+const AGGREGATES: u64 = 3;
+
+/// How the application writes an outbox event. It always locks the aggregate, which gives a key's commits an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Habit {
+    LocksFirst,
+    /// As Hibernate does. Neither a sequence nor the transaction id then has the order of the commits.
+    InsertsFirst,
+    /// Inserts the row without its payload, and sets that in the same transaction.
+    UpdatesEvent,
+}
+
+impl Habit {
+    pub(super) const ALL: [Self; 3] = [Self::LocksFirst, Self::InsertsFirst, Self::UpdatesEvent];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::LocksFirst => "lock before they insert",
+            Self::InsertsFirst => "insert before they lock",
+            Self::UpdatesEvent => "update their event",
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tables {
@@ -75,16 +102,21 @@ impl Tables {
 #[derive(Clone)]
 pub(super) struct Load {
     tables: Tables,
+    habit: Habit,
     aggregate_type: String,
+    /// The numbers of the outbox events, in the order in which they have locked their aggregates.
+    lock_order: Arc<Mutex<Vec<u64>>>,
     /// Unlike a sequence, this is not restored, so a new row never looks like a lost one.
     next_number: Arc<AtomicU64>,
 }
 
 impl Load {
     /// Inserts the existing rows.
-    pub(super) fn new(tables: Tables, aggregate_type: &str, client: &mut Client) -> Self {
+    pub(super) fn new(plan: &Plan, aggregate_type: &str, client: &mut Client) -> Self {
         let load = Self {
-            tables,
+            tables: plan.tables,
+            habit: plan.habit,
+            lock_order: Arc::default(),
             aggregate_type: aggregate_type.to_owned(),
             next_number: Arc::new(AtomicU64::new(EXISTING_ROWS)),
         };
@@ -99,7 +131,7 @@ impl Load {
         match self.tables {
             Tables::Outbox => format!(
                 "insert into outbox (aggregatetype, aggregateid, type, payload)
-                 values ('{}', {n} % 5, 'Written',
+                 values ('{}', {n} % {AGGREGATES}, 'Written',
                          jsonb_build_object('n', {n}, 'padding', {padding}));",
                 self.aggregate_type
             ),
@@ -109,25 +141,65 @@ impl Load {
         }
     }
 
-    /// The statements of one transaction. They lock one older row at most, and thus cannot deadlock.
-    fn statements(&self, random: &mut Rng) -> String {
+    pub(super) fn lock_order(&self) -> Vec<u64> {
+        self.lock_order.lock().unwrap().clone()
+    }
+
+    /// Writes all but the commit. A transaction locks one aggregate or older row at most, and thus cannot deadlock.
+    fn write(&self, transaction: &mut Transaction<'_>, random: &mut Rng) -> Result<(), Error> {
         let n = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let mut sql = self.insert(n, "null");
-        if self.tables == Tables::ChangeEvents {
-            let table = random.choice(CHANGE_TABLES).unwrap();
-            let id = n - random.u64(1..=CHANGING_ROWS);
-            sql += &if random.bool() {
-                format!("update {table} set n = {n} where id = {id}")
-            } else {
-                format!("delete from {table} where id = {id}")
-            };
+        match self.tables {
+            Tables::Outbox => self.write_event(transaction, n, random),
+            Tables::ChangeEvents => transaction.batch_execute(&self.changes(n, random)),
         }
-        sql
+    }
+
+    fn write_event(
+        &self,
+        transaction: &mut Transaction<'_>,
+        n: u64,
+        random: &mut Rng,
+    ) -> Result<(), Error> {
+        let lock = format!("select pg_advisory_xact_lock(125, {n} % {AGGREGATES});");
+        let insert = self.insert(n, "null");
+        let statements = match self.habit {
+            Habit::LocksFirst => lock + &insert,
+            Habit::InsertsFirst => {
+                // The pause lets another transaction overtake this one.
+                let seconds = random.f32() / 10.0;
+                format!("{insert} select pg_sleep({seconds}); {lock}")
+            }
+            Habit::UpdatesEvent => format!(
+                "{lock}
+                 insert into outbox (aggregatetype, aggregateid, type)
+                 values ('{}', {n} % {AGGREGATES}, 'Draft {n}');
+                 savepoint flush;
+                 update outbox set type = 'Written', payload = jsonb_build_object('n', {n})
+                 where type = 'Draft {n}';",
+                self.aggregate_type
+            ),
+        };
+        transaction.batch_execute(&statements)?;
+        self.lock_order.lock().unwrap().push(n);
+        Ok(())
+    }
+
+    fn changes(&self, n: u64, random: &mut Rng) -> String {
+        let table = random.choice(CHANGE_TABLES).unwrap();
+        let id = n - random.u64(1..=CHANGING_ROWS);
+        let change = if random.bool() {
+            format!("update {table} set n = {n} where id = {id}")
+        } else {
+            format!("delete from {table} where id = {id}")
+        };
+        self.insert(n, "null") + &change
     }
 
     pub(super) fn commit_some(&self, client: &mut Client, random: &mut Rng) {
         for _ in 0..random.u8(1..=4) {
-            client.batch_execute(&self.statements(random)).unwrap();
+            let mut transaction = client.transaction().unwrap();
+            self.write(&mut transaction, random).unwrap();
+            transaction.commit().unwrap();
         }
     }
 
@@ -170,7 +242,7 @@ impl Load {
             while continues_after(random.u64(..max_pause_ms)) {
                 max_pause_ms += 50;
                 let mut transaction = client.transaction()?;
-                transaction.batch_execute(&load.statements(&mut random))?;
+                load.write(&mut transaction, &mut random)?;
                 if continues_after(random.u64(..80)) {
                     transaction.commit()?;
                 }
@@ -184,7 +256,7 @@ impl Load {
 /// A thread whose transactions overlap with those of the others.
 pub(super) struct Writer {
     stop: Sender<()>,
-    thread: JoinHandle<Result<(), postgres::Error>>,
+    thread: JoinHandle<Result<(), Error>>,
 }
 
 impl Writer {
