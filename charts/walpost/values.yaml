@@ -20,7 +20,6 @@ worker:
 #     database.password: ${dir:/run/secrets/orders-db:password}
 #     database.dbname: orders
 #     table.include.list: public.outbox
-#     verify.interval.ms: "60000"
 # Without any, walpost takes the place of a Kafka Connect cluster: `worker` then names its
 # config.storage.topic, status.storage.topic, offset.storage.topic and group.id. Each pod advertises its IP address.
 connectors: {}

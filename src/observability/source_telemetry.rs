@@ -151,10 +151,21 @@ impl Telemetry {
     /// Reports the result or the error of a background verification run.
     pub(crate) fn verified(&self, proof: Result<VerificationReport, &Failure>) {
         let mut comparisons = self.reporter.source.comparisons.lock();
-        if comparisons.is_verifying() {
+        let is_off =
+            matches!(&proof, Ok(proof) if proof.off_reason.is_some() && proof.missing == 0);
+        if comparisons.is_verifying() && !is_off {
             self.reporter.recent.lock().add_verification(&proof);
         }
         comparisons.verified(proof, Now::read());
+    }
+
+    /// Reports the unmet requirement that turns the default verification off.
+    pub(crate) fn verification_off(&self, reason: String) {
+        self.reporter
+            .source
+            .comparisons
+            .lock()
+            .turn_verification_off(reason, Now::read());
     }
 
     pub(crate) fn stored_losses(&self, causes: Vec<PossibleLossReport>) {

@@ -7,10 +7,11 @@ use crate::common::shell;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::postgres::{Session, identifier, literal, qualified};
 use crate::publish::check::repetition::without_repeated_steps;
-use crate::records::{id_header, router_of};
+use crate::records::router_of;
 use crate::source::{
     CLEANUP_AGE_DAYS, CleanupPart, CleanupParts, CleanupSigns, ComparedTable, Server,
 };
+use crate::verify::outbox::requirements;
 
 const TIMESTAMP: u32 = 1114;
 const TIMESTAMPTZ: u32 = 1184;
@@ -44,16 +45,13 @@ pub(super) async fn check_database(
             checks.add(Subject::Cleanup, outcome);
         }
     }
-    match verification(session, connector, tables).await {
-        Ok(None) => {}
-        Ok(Some(outcome)) => checks.add(Subject::Verification, outcome),
-        // The comparison has the same requirements, and has reported the one that is not met.
-        Err(_) if checks.has_failed(Subject::Comparison) => {}
-        Err(failure) => {
-            let reason = without_repeated_steps(checks, failure).diagnostic();
-            let reason = reason.within("it is off, and cannot be turned on yet");
-            checks.add(Subject::Verification, Outcome::not_checked(reason));
-        }
+    // The comparison has the same requirements, and reports the one that is not met.
+    if !checks.has_failed(Subject::Comparison)
+        && let Err(failure) = check_default_verification(session, connector, tables).await
+    {
+        let reason = without_repeated_steps(checks, failure).diagnostic();
+        let reason = reason.within("it is off");
+        checks.add(Subject::Verification, Outcome::not_checked(reason));
     }
     let Some(zone) = settings.get(2) else {
         return Ok(());
@@ -98,37 +96,18 @@ fn local_time(table: &ComparedTable, column: &str, zone: &str) -> Diagnostic {
          (now() AT TIME ZONE 'UTC').")
 }
 
-/// Warns if verification is off although a table keeps its rows.
-async fn verification(
+/// Fails with the unmet requirement that turns the default verification off.
+async fn check_default_verification(
     session: &Session,
     connector: &SourceConnector,
     tables: &[ComparedTable],
-) -> Result<Option<Outcome>, Failure> {
-    let options = &connector.recovery;
+) -> Result<(), Failure> {
     let is_one_off = connector.snapshot.mode == SnapshotMode::InitialOnly;
-    let is_unavailable = is_one_off || connector.change_events.is_some();
-    if options.verify_interval.is_some() || options.deletes_sent_rows() || is_unavailable {
-        return Ok(None);
+    if !connector.recovery.verifies_by_default || is_one_off || tables.is_empty() {
+        return Ok(());
     }
-    id_header(connector)?;
-    for table in tables {
-        table.check(&connector.database.user, options)?;
-    }
-    for table in tables {
-        if CleanupSigns::read(session, table).await?.keeps_rows() {
-            let warning = Diagnostic::new(format!(
-                "verification is off, so a lost event of table {} could go unnoticed",
-                table.label
-            ))
-            .step(Step::setting(
-                "Turn it on, which needs the Read ACL on the outbox topics",
-                "verify.interval.ms",
-                "60000",
-            ));
-            return Ok(Some(Outcome::warning(warning)));
-        }
-    }
-    Ok(None)
+    requirements::check_configuration(connector)?;
+    requirements::check_catalog(session, connector).await
 }
 
 /// The `timestamp` columns whose values reach records, unless their default shows that they hold UTC.

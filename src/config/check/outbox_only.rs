@@ -5,6 +5,7 @@ use crate::config::connector::is_debezium;
 use crate::config::problem::Findings;
 use crate::config::properties::{CONNECTOR, FRAMEWORK, OWN};
 use crate::config::settings::Settings;
+use crate::config::source::recovery::sets_verify_interval;
 use crate::config::validated::SourceConnector;
 
 const NO_ID: &str = "change events have no event id";
@@ -29,7 +30,7 @@ pub(in crate::config) fn reject(settings: &Settings, findings: &mut Findings) {
     let compares = format!("{NO_ID}, so rows cannot be compared with Kafka");
     let recovers = own.choice("offset.gap.strategy") == "recover";
     reject("offset.gap.strategy", recovers, &compares);
-    let verifies = !own.millis("verify.interval.ms").is_zero();
+    let verifies = sets_verify_interval(settings) && !own.millis("verify.interval.ms").is_zero();
     reject("verify.interval.ms", verifies, &compares);
     for name in [
         "outbox.version.column",

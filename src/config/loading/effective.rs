@@ -106,7 +106,8 @@ fn defaults(mut set: Settings, inherits: impl Fn(&str) -> bool) -> Vec<(&'static
             .properties
             .iter()
             .filter(|it| it.status == Status::Works && !it.default.is_empty())
-            .filter(|it| !it.name.contains('<'));
+            .filter(|it| !it.name.contains('<'))
+            .filter(|it| it.name != "verify.interval.ms" || !ChangeEvents::is_enabled(&set));
         for property in working {
             for prefix in &prefixes {
                 let name = format!("{prefix}{}", property.name);

@@ -4,16 +4,20 @@ use std::time::Duration;
 
 use super::marking;
 use crate::common::hash::fnv1a;
-use crate::config::Host;
 use crate::config::properties::OWN;
 use crate::config::settings::Settings;
 use crate::config::syntax::statement::Statement;
+use crate::config::{ChangeEvents, Host};
+
+const VERIFY_INTERVAL: &str = "verify.interval.ms";
 
 #[derive(Debug, Clone)]
 pub(crate) struct RecoveryOptions {
     /// `offset.gap.strategy` is `recover`.
     pub(crate) recovers_gaps: bool,
     pub(crate) verify_interval: Option<Duration>,
+    /// The connector is an outbox without `verify.interval.ms`, so an unmet requirement only turns verification off.
+    pub(crate) verifies_by_default: bool,
     /// Changes with the properties that decide whether a row has a record, and what identifies that record.
     pub(crate) routing_checksum: u32,
     /// Changes with the properties, other than the include lists, that decide which values are published.
@@ -32,9 +36,12 @@ impl RecoveryOptions {
     pub(super) fn read(settings: &Settings, hosts: &[Host]) -> Self {
         let own = settings.view("", &OWN);
         let column = |property| own.optional(property).map(|name| name.trim().to_owned());
+        let is_outbox = !ChangeEvents::is_enabled(settings);
+        let interval = own.millis(VERIFY_INTERVAL);
         Self {
             recovers_gaps: own.choice("offset.gap.strategy") == "recover",
-            verify_interval: Some(own.millis("verify.interval.ms")).filter(|time| !time.is_zero()),
+            verify_interval: (is_outbox && !interval.is_zero()).then_some(interval),
+            verifies_by_default: is_outbox && !sets_verify_interval(settings),
             routing_checksum: routing_checksum(settings),
             rules_checksum: rules_checksum(settings),
             host_checksum: host_checksum(hosts),
@@ -54,10 +61,21 @@ impl RecoveryOptions {
         verb.is_some_and(|verb| verb.eq_ignore_ascii_case("delete"))
     }
 
-    /// Whether `run` reads the connector's topics.
-    pub(crate) fn reads_topics(&self) -> bool {
-        self.recovers_gaps || self.verify_interval.is_some() || self.mark_statement.is_some()
+    /// Whether `verify.interval.ms` is set, and asks for verification.
+    pub(crate) fn requires_verification(&self) -> bool {
+        self.verify_interval.is_some() && !self.verifies_by_default
     }
+
+    /// Whether `run` must be able to read the connector's topics.
+    pub(crate) fn reads_topics(&self) -> bool {
+        self.recovers_gaps || self.requires_verification() || self.mark_statement.is_some()
+    }
+}
+
+pub(in crate::config) fn sets_verify_interval(settings: &Settings) -> bool {
+    settings
+        .get(VERIFY_INTERVAL)
+        .is_some_and(|value| !value.trim().is_empty())
 }
 
 /// The options of converters are left out, since they include secrets.
@@ -112,6 +130,22 @@ mod tests {
     fn the_host_checksum_ignores_order_and_case() {
         let hosts = [Host::new("DB2", 5433), Host::new("db1", 5432)];
         assert_eq!(host_checksum(&hosts), fnv1a(b"db1:5432,db2:5433"));
+    }
+
+    #[test]
+    fn only_an_outbox_verifies_by_default_and_only_a_set_interval_requires_it() {
+        for (name, value, seconds, is_required) in [
+            ("change.events", "false", Some(60), false),
+            ("change.events", "true", None, false),
+            (VERIFY_INTERVAL, "60000", Some(60), true),
+            (VERIFY_INTERVAL, "0", None, false),
+        ] {
+            let mut settings = Settings::new("test");
+            settings.put(Setting::plain("test", name.to_owned(), value.to_owned()));
+            let options = RecoveryOptions::read(&settings, &[]);
+            assert_eq!(options.verify_interval, seconds.map(Duration::from_secs));
+            assert_eq!(options.reads_topics(), is_required, "{name}={value}");
+        }
     }
 
     #[test]

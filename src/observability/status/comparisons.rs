@@ -193,10 +193,27 @@ impl Comparisons {
         }
     }
 
+    /// Shows verification as off until the next result.
+    pub(in crate::observability) fn turn_verification_off(&mut self, reason: String, now: Now) {
+        if let Some(verification) = &mut self.verification {
+            verification.since = now.monotonic;
+            verification.error = None;
+            verification.proof.off_reason = Some(reason);
+        }
+    }
+
+    pub(super) fn verification_off_reason(&self) -> Option<String> {
+        self.verification.as_ref()?.proof.off_reason.clone()
+    }
+
     pub(super) fn verification(&self, state: &State, now: Now) -> Option<VerificationStatus> {
         let verification = self.verification.as_ref()?;
         let proof = &verification.proof;
-        let interval = verification.interval;
+        let interval = if proof.off_reason.is_some() {
+            None
+        } else {
+            verification.interval
+        };
         if interval.is_none() && proof.missing == 0 {
             return None;
         }
@@ -373,7 +390,12 @@ mod tests {
         comparisons.verified(Err(&Failure::config("denied")), start);
         assert_eq!(shown(&comparisons, State::Streaming, 0), Some((None, true)));
 
+        comparisons.turn_verification_off("denied".to_owned(), start);
+        assert_eq!(shown(&comparisons, State::Streaming, 60), None);
+        assert!(comparisons.verification_off_reason().is_some());
+
         comparisons.verified(missing(2), start);
+        assert_eq!(comparisons.verification_off_reason(), None);
         comparisons.verified(Err(&Failure::config("denied")), start);
         assert_eq!(
             shown(&comparisons, State::Starting, 0),

@@ -27,6 +27,8 @@ pub(crate) struct VerificationReport {
     pub(crate) unverified: Vec<UnverifiedReport>,
     /// Topics on which verification lacks the `Read` ACL.
     pub(crate) unreadable_topics: Vec<String>,
+    /// The unmet requirement that turns the default verification off.
+    pub(crate) off_reason: Option<String>,
     /// The time until the next verification run, if that exceeds the configured interval.
     pub(crate) pause: Duration,
 }

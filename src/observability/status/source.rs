@@ -87,6 +87,9 @@ pub(crate) struct SourceStatus {
     pub(crate) figures: SourceFigures,
     pub(crate) recoveries: Option<Recoveries>,
     pub(crate) verification: Option<VerificationStatus>,
+    /// The unmet requirement that turns the default verification off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) verification_off_reason: Option<String>,
     pub(crate) loss_causes: Vec<PossibleLossStatus>,
     pub(crate) marking: Option<MarkingStatus>,
 }
@@ -154,6 +157,7 @@ impl SourceStatus {
             figures: figures.clone(),
             recoveries: Some(comparisons.recoveries.clone()),
             verification: comparisons.verification(state, now),
+            verification_off_reason: comparisons.verification_off_reason(),
             loss_causes: list_possible_losses(&comparisons.possible_losses(), now),
             marking: comparisons.marking.as_ref().map(|it| it.status(now)),
         }

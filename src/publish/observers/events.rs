@@ -9,6 +9,7 @@ use crate::publish::context::Context;
 use crate::records::Item;
 use crate::source::row::Relation;
 use crate::verify::outbox::horizon::{LateTables, WitnessCollector};
+use crate::verify::outbox::requirements::background_interval;
 
 /// Observes the pipeline of one attempt.
 pub(in crate::publish) struct EventObserver {
@@ -16,13 +17,13 @@ pub(in crate::publish) struct EventObserver {
     late_tables: LateTables,
     /// `None` without `mark.sent.statement`.
     to_mark: Option<UndeliveredRows>,
-    /// `None` without `verify.interval.ms`.
+    /// `None` without background verification.
     to_verify: Option<StreamedEvents>,
 }
 
 impl EventObserver {
     pub(in crate::publish) fn new(context: &Context, late_tables: LateTables) -> Self {
-        let interval = context.connector.recovery.verify_interval;
+        let interval = background_interval(&context.connector);
         Self {
             to_verify: interval.map(|_| StreamedEvents::new(context.observers.horizon.clone())),
             witnesses: WitnessCollector::new(

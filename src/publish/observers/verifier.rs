@@ -1,7 +1,8 @@
 //! Schedules background verification, on a thread of its own, and stores and reports its results.
 //!
-//! Without `verify.interval.ms`, it runs only while a possible loss waits for a comparison, or
-//! events are missing.
+//! With `verify.interval.ms=0`, it runs only while a possible loss waits for a comparison, or
+//! events are missing. Without the property, a run that fails for an unmet requirement turns verification off,
+//! and the next run that succeeds turns it on again.
 //!
 //! A failed run is repeated within 5 s, and reported if it fails again. A result may be up to 20 s late if
 //! Postgres may not have counted an update or a delete yet, and about a minute if a recovery is about to publish
@@ -29,6 +30,9 @@ use crate::postgres::{Session, SessionPermits, is_any_locked};
 use crate::publish::context::Context;
 use crate::publish::requests::SourceRequests;
 use crate::source::SessionFactory;
+use crate::verify::outbox::requirements::{
+    background_interval, check_catalog, is_unmet_requirement, may_be_logged_by_server, off_reason,
+};
 use crate::verify::outbox::{
     FinishedRun, LOG_LOST, Verification, VerificationRequest, WaitTimer, explain_unverified,
 };
@@ -36,8 +40,14 @@ use crate::verify::outbox::{
 /// The longest delay of the first run, so that restarts do not postpone it forever.
 const FIRST_RUN_WITHIN: Duration = Duration::from_secs(60);
 
-/// The interval without `verify.interval.ms`, and the longest one after a first error.
+/// The interval during an incident, unless `verify.interval.ms` sets one, and the longest one after a first error.
 const SHORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The default interval after a reported error, which the status shows until a run succeeds.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+
+/// While a server rejects the runs of the default verification, their delay doubles up to this limit.
+const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// How long runs may defer their result for the server's statistics. Postgres 15 and later report an update there
 /// within 10 s.
@@ -59,6 +69,9 @@ pub(super) struct VerifierState {
     deferred_since: Option<Instant>,
     /// The last run has failed.
     has_failed: bool,
+    /// A requirement of the default verification is unmet.
+    is_off: bool,
+    backoff: Duration,
     /// The last outcome that was logged.
     logged: Option<Result<u64, String>>,
 }
@@ -87,7 +100,7 @@ pub(super) fn start(context: &Context, session: &Session, has_run: Arc<Notify>) 
         connector: Arc::clone(&context.connector),
         sessions: context.session_factory(),
         shared_session: session.clone(),
-        interval: context.connector.recovery.verify_interval,
+        interval: background_interval(&context.connector),
         horizon: context.observers.horizon.clone(),
         causes: context.observers.causes.clone(),
         telemetry: context.telemetry.clone(),
@@ -142,6 +155,15 @@ impl Verifier {
         let state = &mut *self.state.lock().await;
         let (_, horizon) = self.horizon.current();
         state.verification.recall(horizon.verified);
+        if self.is_optional(state) && (state.due.is_none() || state.is_off) {
+            // The status need not wait for the first run. That run reports any other error.
+            let checked = check_catalog(&self.shared_session, &self.connector).await;
+            if let Err(failure) = checked
+                && is_unmet_requirement(&failure)
+            {
+                self.turn_off(&failure, state);
+            }
+        }
         let first = self.interval.unwrap_or_default().min(FIRST_RUN_WITHIN);
         state.due.get_or_insert(Instant::now() + first);
         if self.causes.is_due() {
@@ -172,7 +194,31 @@ impl Verifier {
     }
 
     fn has_work(&self, state: &VerifierState) -> bool {
-        self.interval.is_some() || self.causes.is_due() || state.verification.missing_events() > 0
+        self.interval.is_some() || self.has_incident(state)
+    }
+
+    /// Whether a possible loss waits for a comparison, or events are missing.
+    fn has_incident(&self, state: &VerifierState) -> bool {
+        self.causes.is_due() || state.verification.missing_events() > 0
+    }
+
+    /// Whether only the default asks for a run.
+    fn is_optional(&self, state: &VerifierState) -> bool {
+        self.connector.recovery.verifies_by_default && !self.has_incident(state)
+    }
+
+    fn next_interval(&self, state: &VerifierState) -> Duration {
+        if self.connector.recovery.verifies_by_default && self.has_incident(state) {
+            return SHORT_INTERVAL;
+        }
+        self.interval.unwrap_or(SHORT_INTERVAL)
+    }
+
+    fn turn_off(&self, failure: &Failure, state: &mut VerifierState) {
+        debug!(error = %failure, "verification is off");
+        state.is_off = true;
+        self.telemetry
+            .verification_off(failure.diagnostic().summary);
     }
 
     /// A run reports an outage itself.
@@ -199,6 +245,7 @@ impl Verifier {
             listing: &listing,
             horizon: &self.horizon,
             tables: tables.as_deref(),
+            is_optional: self.is_optional(state),
             rechecks: is_requested,
             wait_timer,
             on_lost_log: &|topic| self.causes.add_lost_log(topic),
@@ -216,28 +263,22 @@ impl Verifier {
         outcome: Result<Option<FinishedRun>, Failure>,
         state: &mut VerifierState,
     ) -> Duration {
-        let interval = self.interval.unwrap_or(SHORT_INTERVAL);
         let had_failed = std::mem::replace(&mut state.has_failed, outcome.is_err());
         match outcome {
             Ok(None) => {
                 state.deferred_since.get_or_insert_with(Instant::now);
-                return DEFERRED_INTERVAL;
+                DEFERRED_INTERVAL
             }
             // A migration can end a run, which is no reason for an alarm.
             Err(failure) if !had_failed => {
                 debug!(error = %failure, "verification was interrupted");
-                return interval.min(SHORT_INTERVAL);
+                self.next_interval(state).min(SHORT_INTERVAL)
             }
-            Err(failure) => {
-                let text = failure.to_string();
-                self.telemetry.verified(Err(&failure));
-                self.causes.failed(began, &failure);
-                if state.logged.replace(Err(text.clone())) != Some(Err(text)) {
-                    warn!(LogCode::VerificationFailed, error = %failure, "cannot verify delivery");
-                }
-            }
+            Err(failure) => self.fail(began, &failure, state),
             Ok(Some(run)) => {
                 state.deferred_since = None;
+                state.is_off = false;
+                state.backoff = Duration::ZERO;
                 self.report(state);
                 let settled = state
                     .verification
@@ -254,12 +295,44 @@ impl Verifier {
                         .map(VerifiedPosition::to_store),
                     &run,
                 );
-                if let Some(wait) = self.causes.wait_for_statistics(began) {
-                    return interval.min(wait);
-                }
+                let interval = self.next_interval(state);
+                self.causes
+                    .wait_for_statistics(began)
+                    .map_or(interval, |wait| interval.min(wait))
             }
         }
-        interval
+    }
+
+    /// Reports a run that has failed again. Returns the delay of the next run.
+    fn fail(
+        &self,
+        began: std::time::Instant,
+        failure: &Failure,
+        state: &mut VerifierState,
+    ) -> Duration {
+        let is_default = self.connector.recovery.verifies_by_default;
+        let turns_off = is_default && is_unmet_requirement(failure);
+        let is_silent = self.is_optional(state) && (turns_off || state.is_off);
+        if turns_off {
+            self.turn_off(failure, state);
+        } else if !is_silent {
+            self.telemetry.verified(Err(failure));
+        }
+        self.causes.failed(began, failure);
+        let text = failure.to_string();
+        if !is_silent && state.logged.replace(Err(text.clone())) != Some(Err(text)) {
+            warn!(LogCode::VerificationFailed, error = %failure, "cannot verify delivery");
+        }
+
+        let interval = self.interval.unwrap_or(SHORT_INTERVAL);
+        if turns_off && may_be_logged_by_server(failure) {
+            state.backoff = (state.backoff * 2).max(interval).min(MAX_BACKOFF);
+            state.backoff
+        } else if is_default && !turns_off {
+            self.next_interval(state).min(RETRY_INTERVAL)
+        } else {
+            interval
+        }
     }
 
     fn store(&self, position: Option<VerifiedPosition>, run: &FinishedRun) {
@@ -301,8 +374,12 @@ impl Verifier {
     }
 
     fn proof(&self, position: Option<&VerifiedPosition>) -> VerificationReport {
+        let off_reason = off_reason(&self.connector, position);
         let Some(position) = position else {
-            return VerificationReport::default();
+            return VerificationReport {
+                off_reason,
+                ..VerificationReport::default()
+            };
         };
         let time = |ms: i64| (ms > 0).then_some(ms);
         let unproven = |(reason, one): (&String, &UnverifiedPeriod)| UnverifiedReport {
@@ -321,6 +398,7 @@ impl Verifier {
             missing: position.missing.as_ref().map_or(0, |missing| missing.count),
             unverified: position.unverified.iter().map(unproven).collect(),
             unreadable_topics: position.unreadable_topics.clone(),
+            off_reason,
             ..VerificationReport::default()
         }
     }

@@ -62,7 +62,7 @@ use crate::source::{
 };
 pub(crate) use background::{
     FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest, begin_with_snapshot,
-    begin_with_stream, explain_unverified,
+    begin_with_stream, explain_unverified, requirements,
 };
 pub(crate) use computed::{sample_routing_values, sample_versions};
 use decision::MAX_ZONE_OFFSET_MS;

@@ -54,6 +54,8 @@ pub(super) struct Topics {
     unmatched: HashMap<Fingerprint, String>,
     /// The topics in which a scan has found a record without an event id.
     without_id: HashSet<String>,
+    /// The topics whose settings count as unknown without a request.
+    pub(super) undescribed: HashSet<String>,
     /// Counts the records that are read.
     pub(super) progress: Arc<AtomicU64>,
     pub(super) wait_timer: WaitTimer,
@@ -93,6 +95,7 @@ impl Topics {
             waits_since: None,
             unmatched: HashMap::new(),
             without_id: HashSet::new(),
+            undescribed: HashSet::new(),
             progress: Arc::default(),
             wait_timer: WaitTimer::default(),
         })
@@ -405,9 +408,15 @@ impl Topics {
         &self,
         topics: Vec<String>,
     ) -> Result<HashMap<String, TopicSettings>, Failure> {
-        let configs = self.reader.inspector.settings_of_topics(&topics).await;
+        let (skipped, asked): (Vec<String>, Vec<String>) = topics
+            .into_iter()
+            .partition(|topic| self.undescribed.contains(topic));
+        let configs = self.reader.inspector.settings_of_topics(&asked).await;
         let configs = configs.map_err(|error| error.failure("describe the event topics"))?;
-        Ok(topics.into_iter().zip(configs).collect())
+        let unknown = skipped
+            .into_iter()
+            .map(|topic| (topic, TopicSettings::default()));
+        Ok(asked.into_iter().zip(configs).chain(unknown).collect())
     }
 
     fn configured(&self, name: &str, config: &TopicSettings) -> Topic {

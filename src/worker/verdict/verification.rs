@@ -67,7 +67,16 @@ impl Verification {
             Some(status) => Some(Self::of_outbox(status)),
             None if figures.source.snapshot.is_some() => Some(Self::not_compared_yet()),
             // A connector reports its verification only once it streams.
-            None => (figures.state == "streaming").then(Self::off),
+            None if figures.state != "streaming" => None,
+            None => {
+                let reason = figures.source.verification_off_reason.iter();
+                Some(Self {
+                    remarks: reason
+                        .map(|reason| format!("Verification is off: {reason}."))
+                        .collect(),
+                    ..Self::off()
+                })
+            }
         }
     }
 

@@ -206,10 +206,7 @@ fn each_warning_about_the_database_ends_with_its_remedy() {
     outbox
         .scene
         .sql("alter table outbox alter at type timestamptz, alter at set default now()");
-    let verifying = outbox.connector.clone().set("verify.interval.ms", "60000");
-    let report = run_files(&["check"], &outbox.worker, &[&verifying])
-        .expect(0)
-        .stdout;
+    let report = outbox.run(&["check"]).expect(0).stdout;
     assert!(!report.contains("WARN"), "{report}");
 
     // A role that can only stream, on a server without a free slot.
@@ -229,7 +226,7 @@ fn each_warning_about_the_database_ends_with_its_remedy() {
         "events: not checked: make a temporary copy",
         "cleanup: not checked: table public.outbox",
         "topics: not checked: the topics of existing rows",
-        "verification: not checked: it is off, and cannot be turned on yet: comparing table",
+        "verification: not checked: it is off: comparing table",
     ]);
 }
 
@@ -273,29 +270,6 @@ fn missing_topics_and_single_replicas_are_named() {
     let view = sink::with("check", Postgres::shared(), kafka);
     let connector = sink::sink(&view, sink::UNTYPED_EFFECT).set("topics", &loan);
     run_files(&["check"], &view.worker(), &[&connector]).says(&[&single]);
-}
-
-#[test]
-fn verification_should_be_on_unless_rows_are_deleted_at_once() {
-    let mut outbox = Outbox::new("check");
-    let advice = ["public.outbox", "verify.interval.ms=60000"];
-    warns(&outbox, "verification", &advice);
-    outbox.insert([1]);
-    outbox.scene.sql("delete from outbox");
-    is_silent(&outbox, "verification");
-    outbox.insert([2]);
-    warns(&outbox, "verification", &advice);
-    for (property, value) in [
-        ("verify.interval.ms", "60000"),
-        (
-            "mark.sent.statement",
-            "delete from outbox where id = any (:ids)",
-        ),
-    ] {
-        let connector = outbox.connector.clone().set(property, value);
-        let checked = run_files(&["check"], &outbox.worker, &[&connector]);
-        assert_eq!(warnings(checked, "verification"), "");
-    }
 }
 
 #[test]

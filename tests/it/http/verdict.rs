@@ -36,7 +36,7 @@ fn a_skipped_event_or_a_pause_is_not_well_until_an_operator_acts() {
     let url = format!("127.0.0.1:{port}");
     status_with(&url, "All is well. The connector has caught up.")
         .expect(0)
-        .says(&["; verification off"])
+        .says(&["; not compared yet"])
         .says(&[&format!("{name}  streaming  0 events/s, lag 0 s")]);
 
     insert_oversized(&mut scene);

@@ -1,4 +1,4 @@
-//! A cause that may have lost events stays until a comparison clears it, also without `verify.interval.ms`.
+//! A cause that may have lost events stays until a comparison clears it, also with `verify.interval.ms=0`.
 
 use serde_json::Value;
 
@@ -39,7 +39,7 @@ fn assert_outlasts_a_restart(outbox: &Outbox, why: &str) {
 
 #[test]
 fn a_comparison_replaces_the_cause_with_the_missing_events_which_outlast_a_restart() {
-    let mut outbox = with_unpublished_table(Outbox::new("causes"));
+    let mut outbox = with_unpublished_table(Outbox::new("causes").set("verify.interval.ms", "0"));
     outbox.scene.sql(&insert("outbox2", [2]));
     // The deletes of another table do not matter.
     outbox.scene.sql("delete from outbox");
@@ -82,7 +82,8 @@ fn a_cause_that_has_lost_nothing_is_cleared_also_if_it_ends_during_a_restart() {
         (&false.into(), &true.into())
     );
     open.batch_execute("commit").unwrap();
-    assert!(wait_for(&mut walpost, has_no_cause)["verification"].is_null());
+    let status = wait_for(&mut walpost, has_no_cause);
+    assert_eq!(status["verification"]["missing_events"], 0);
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub(crate) fn assert_lasts_until_dismissed(walpost: &mut Walpost, name: &str, te
     assert!(!status.contains(text), "{status}");
 }
 
-/// As a file from Debezium, without verification and recovery.
+/// As a file from Debezium, without recovery.
 fn plain() -> Outbox {
     let mut outbox = Outbox::new("lasting");
     outbox.connector = outbox.connector.without("offset.gap.strategy");
@@ -80,7 +80,11 @@ fn alter_publication(outbox: &Outbox, action: &str) -> String {
 /// The session stays connected, so Postgres counts its delete only after ten seconds.
 #[test]
 fn a_row_that_was_deleted_outside_the_publication_is_reported_until_a_dismissal() {
-    for mut outbox in [plain(), plain().set("verify.interval.ms", "1000")] {
+    for mut outbox in [
+        plain(),
+        plain().set("verify.interval.ms", "0"),
+        plain().set("verify.interval.ms", "1000"),
+    ] {
         let mut walpost = outbox.start();
         wait_well(&mut walpost);
         for sql in [

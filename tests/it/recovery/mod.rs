@@ -1,5 +1,6 @@
 //! `walpost recover`, `verify`, `locate` and `resend`.
 
+mod by_default;
 mod causes;
 mod continuous;
 mod deletes;

@@ -48,7 +48,6 @@ fn assert_reported(walpost: &mut Walpost, cause: &str, line: &str) {
         );
         assert_eq!(metrics.get(metric, &[]), last[member].as_f64());
     }
-    assert!(!metrics.text().contains("walpost_missing_events"));
     assert!(walpost.get("/page/fleet").body.contains(cause));
 }
 

@@ -35,7 +35,9 @@ fn one_large_transaction_passes_through_in_little_memory() {
     ));
     let connector = scene
         .connector()
-        .set("publication.autocreate.mode", "disabled");
+        .set("publication.autocreate.mode", "disabled")
+        // The memory of verification has its own test.
+        .set("verify.interval.ms", "0");
     let mut walpost = crate::support::Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     // In full size the backlog is larger than that, for a while.
@@ -87,7 +89,8 @@ fn large_rows_are_bounded_in_bytes_not_in_number() {
     );
     let connector = scene
         .connector()
-        .set("producer.override.max.request.size", "20000000");
+        .set("producer.override.max.request.size", "20000000")
+        .set("verify.interval.ms", "0");
     let mut walpost = crate::support::Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     walpost.allow("kafka");

@@ -110,7 +110,7 @@ fn is_reported_while_running(mut scene: Scene, change: &str, undo: &str, remedy:
     walpost.wait_complaint(&[TABLE, MISSING]);
     walpost.wait_readiness(503);
 
-    // The remedy does not bring back the event, and the verdict says so although verification is off.
+    // The remedy does not bring back the event, and the verdict says so.
     scene.sql(&undo.replace("{publication}", &name));
     status_with(&format!("127.0.0.1:{}", walpost.port()), "1 event missing").expect(3);
 }

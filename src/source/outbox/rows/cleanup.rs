@@ -19,8 +19,6 @@ pub(crate) struct CleanupSigns {
     /// The number of rows deleted from the table since the server's statistics were reset.
     pub(crate) deleted: f64,
     pub(crate) inserted: f64,
-    /// The size of the table's files, which shows writes that the statistics lack.
-    pub(crate) bytes: f64,
     /// `sql/cleanup.sql` is installed for the table.
     pub(crate) is_installed: bool,
     pub(crate) last_run: Option<CleanupRun>,
@@ -34,11 +32,6 @@ pub(crate) struct CleanupRun {
 }
 
 impl CleanupSigns {
-    /// False if rows were written and none is left, as when the application deletes them at once.
-    pub(crate) fn keeps_rows(&self) -> bool {
-        self.has_rows || self.last_run.is_some() || (self.deleted == 0.0 && self.bytes == 0.0)
-    }
-
     pub(crate) async fn read(session: &Session, table: &ComparedTable) -> Result<Self, Failure> {
         let attempt = format!("look for a cleanup of table {}", table.label);
         let days = |time: &str| {
@@ -47,11 +40,10 @@ impl CleanupSigns {
         let cutoffs = qualified(&table.state.name.0, "walpost_cleanup");
         let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
         let sql = format!(
-            "SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs, bytes \
+            "SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
-             (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)), \
-             sum(pg_relation_size(o)) \
-             FROM unnest('{{{}}}'::oid[]) o) a (deleted, inserted, bytes)",
+             (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)) \
+             FROM unnest('{{{}}}'::oid[]) o) a (deleted, inserted)",
             days("oldest"),
             literal(&cutoffs),
             column_or_null(&table.columns.time, "timestamptz"),
@@ -65,7 +57,6 @@ impl CleanupSigns {
             oldest_days: value("oldest_days"),
             deleted: value("deleted").unwrap_or_default(),
             inserted: value("inserted").unwrap_or_default(),
-            bytes: value("bytes").unwrap_or_default(),
             is_installed: row.get("cutoffs").is_some() && has_cutoff(&table.state.name.1),
             last_run: None,
         };

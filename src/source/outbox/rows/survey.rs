@@ -193,6 +193,18 @@ pub(crate) async fn counted_changes(
     Ok((row.get("is_standby") == Some("f")).then_some(counts))
 }
 
+/// The size of these tables at their last vacuum or analysis, without indexes and TOAST. Unlike `pg_relation_size`,
+/// this waits for no lock.
+pub(crate) async fn estimated_bytes(session: &Session, tables: &[u32]) -> Result<u64, Failure> {
+    let oids: Vec<String> = tables.iter().map(u32::to_string).collect();
+    let sql = format!(
+        "SELECT coalesce(sum(greatest(relpages, 0)), 0) * current_setting('block_size')::bigint \
+         FROM pg_class WHERE oid = ANY ('{{{}}}'::oid[])",
+        oids.join(",")
+    );
+    session.number("read the size of the outbox", &sql).await
+}
+
 /// The number of deleted rows of these tables in the server's statistics. `None` on a standby, which counts
 /// none.
 pub(crate) async fn counted_deletes(

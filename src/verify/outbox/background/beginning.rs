@@ -1,6 +1,7 @@
 //! Where the proof begins: at the offset from which the connector first streams with verification on. That
 //! includes its backlog and its initial snapshot. Earlier rows are left to `walpost verify --all`.
 
+use super::requirements::background_interval;
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::xid::{FullXid, Xid, XidTime};
@@ -21,7 +22,7 @@ pub(crate) fn begin_with_snapshot(
     now: &ServerReading,
 ) {
     note_routing(connector, tracker, Some(now));
-    if connector.recovery.verify_interval.is_none() {
+    if background_interval(connector).is_none() {
         return;
     }
     let mut position = if tracker.current().1.scope == RowScope::All {
@@ -47,7 +48,7 @@ pub(crate) async fn begin_with_stream(
     now: &ServerReading,
 ) -> Result<(), Failure> {
     let (_, horizon) = tracker.current();
-    let is_on = connector.recovery.verify_interval.is_some();
+    let is_on = background_interval(connector).is_some();
     if !is_on {
         tracker.stop_counting_events();
     }

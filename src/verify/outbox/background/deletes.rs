@@ -4,7 +4,7 @@
 //! Statistics miss a truncation or a dropped partition, and a restart can reset them. Rows are then assumed to be
 //! deleted oldest first, as in a recovery.
 //!
-//! Without `verify.interval.ms`, a cause stays for any table with deletes that no cutoff of `cleanup.sql` explains.
+//! Without an earlier run, a cause stays for any table with deletes that no cutoff of `cleanup.sql` explains.
 
 use super::row_class::RunStart;
 use super::snapshot::{Part, Snapshot};

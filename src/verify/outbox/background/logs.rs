@@ -348,6 +348,14 @@ impl Follower {
         self.names_where(|log| log.settings.is_some())
     }
 
+    /// The readable topics whose settings are unknown, as without the `DescribeConfigs` ACL.
+    pub(super) fn undescribed(&self) -> impl Iterator<Item = &String> {
+        self.names_where(|log| {
+            log.settings
+                .is_some_and(|settings| settings.cleanup_policy.is_none())
+        })
+    }
+
     pub(super) fn unreadable(&self) -> impl Iterator<Item = &String> {
         self.names_where(|log| log.is_unreadable)
     }

@@ -40,6 +40,7 @@ mod model;
 mod piece;
 mod reasons;
 mod recent;
+pub(crate) mod requirements;
 mod row_class;
 mod search;
 mod snapshot;
@@ -85,6 +86,9 @@ const DUTY_CYCLE: u32 = 100;
 /// is no longer missing: on a compacted topic, or if there are too many missing events to remember.
 const DUTY_CYCLE_OF_SEARCHES: u32 = 3;
 
+/// The broker logs each denied request for a topic's settings, so the default verification repeats it only this often.
+const DESCRIBE_AGAIN_AFTER: Duration = Duration::from_secs(15 * 60);
+
 /// The fingerprints of the events that the stored verification position lists as missing from
 /// Kafka.
 pub(super) fn known_missing(stored: Option<&VerifiedPosition>) -> HashSet<Fingerprint> {
@@ -102,6 +106,8 @@ pub(crate) struct VerificationRequest<'a> {
     pub(crate) horizon: &'a HorizonTracker,
     /// Limits the run to the tables with these OIDs, and to those that earlier runs have compared.
     pub(crate) tables: Option<&'a [u32]>,
+    /// Only the default asks for the run, so it fails instead of scanning large tables.
+    pub(crate) is_optional: bool,
     /// Whether to search the topics again for the events that are known to be missing, however long
     /// the last search took.
     pub(crate) rechecks: bool,
@@ -160,6 +166,9 @@ pub(crate) struct Verification {
     pause: Duration,
     /// The topics about which a warning has been logged, each with that warning.
     warned: HashSet<(String, &'static str)>,
+    /// The topics whose settings the last run could not read.
+    undescribed: HashSet<String>,
+    describe_again_at: Option<Instant>,
 }
 
 /// The readers of Postgres and Kafka for one verification run.
@@ -225,7 +234,14 @@ impl Verification {
             snapshot,
         };
         run.topics.wait_timer = request.wait_timer.clone();
+        let now = Instant::now();
+        if request.connector.recovery.verifies_by_default && self.describe_again_at > Some(now) {
+            run.topics.undescribed.clone_from(&self.undescribed);
+        } else {
+            self.describe_again_at = Some(now + DESCRIBE_AGAIN_AFTER);
+        }
         let outcome = self.complete(&mut run, &start, request).await;
+        self.undescribed = run.follower.undescribed().cloned().collect();
         self.pause = self
             .pause
             .max(run.snapshot.survey_time.saturating_mul(DUTY_CYCLE));
@@ -260,7 +276,9 @@ impl Verification {
             return Ok(None);
         }
         let (position, finished) = run.finish(&judge, &mut searched).await?;
-        self.warn_about_topics(&run.follower, &searched);
+        if !request.connector.recovery.verifies_by_default {
+            self.warn_about_topics(&run.follower, &searched);
+        }
         let missing = searched.tally.missing;
         if rechecks_missing {
             let duty_cycle = if position.compacted_until_ms().is_empty() {
@@ -288,16 +306,12 @@ impl Verification {
         const UNREADABLE: &str = "cannot verify the events of a topic; grant the Read ACL on it";
         const UNDESCRIBED: &str =
             "cannot tell whether the topic is compacted; grant DescribeConfigs on it";
-        let is_undescribed = |topic: &&String| {
-            let settings = follower.settings(topic);
-            settings.is_some_and(|settings| settings.cleanup_policy.is_none())
-        };
         let unreadable = follower
             .unreadable()
             .map(|topic| (topic, LogCode::KafkaAclMissing, UNREADABLE));
-        let undescribed = follower.existing().filter(is_undescribed);
-        let undescribed =
-            undescribed.map(|topic| (topic, LogCode::TopicSettingsUnknown, UNDESCRIBED));
+        let undescribed = follower
+            .undescribed()
+            .map(|topic| (topic, LogCode::TopicSettingsUnknown, UNDESCRIBED));
         for (topic, code, text) in unreadable.chain(undescribed) {
             if searched.needed.contains_key(topic) && self.warned.insert((topic.clone(), text)) {
                 warn!(code, topic, "{text}");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::VerificationRequest;
+use super::requirements::check_size;
 use super::row_class::{Census, RunStart, TableFacts};
 use super::window::{Moment, Window};
 use crate::common::error::Failure;
@@ -93,6 +94,9 @@ impl Snapshot {
         let tables = listed_outbox_tables(catalog, &connector).await?;
         let routed_members = members(&tables);
         let tables = compared_tables(tables, &connector, request.tables, &previous.members)?;
+        if request.is_optional {
+            check_size(session, &tables).await?;
+        }
         let server_start_ms = Server::new(session).start_ms().await?;
         let counted = counted_changes(session, &members(&tables)).await?;
         let unnamed_before = request.horizon.unnamed_events().unwrap_or(0);
