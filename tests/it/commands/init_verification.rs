@@ -1,12 +1,10 @@
-//! `walpost init` turns on verification where its requirements are met, and otherwise says why not.
+//! `walpost init` sets `verify.interval.ms` where the requirements of verification are met.
 
 use std::fs;
 
 use super::init::{file, fresh, init};
 use crate::support::Scene;
 use crate::support::scene::OUTBOX;
-
-const NOT_SET: &str = "verify.interval.ms is not set";
 
 fn verifies(scene: &Scene) -> bool {
     let written = fs::read_to_string(file(scene)).unwrap();
@@ -20,7 +18,7 @@ fn verification_needs_every_row_to_be_visible_and_kept() {
     scene.sql("alter table outbox enable row level security");
     init(&scene, &["--yes"])
         .expect(2)
-        .says(&[NOT_SET, "row-level security"]);
+        .says(&["row-level security"]);
     assert!(!verifies(&scene));
 
     scene.sql("alter table outbox disable row level security");
@@ -28,8 +26,6 @@ fn verification_needs_every_row_to_be_visible_and_kept() {
     assert!(!done.text().contains("verify.interval.ms"), "{done:#?}");
     assert!(verifies(&scene));
 
-    init(&scene, &["--yes", "--force", "--delete-sent"])
-        .expect(0)
-        .says(&[NOT_SET, "deleted at once"]);
+    init(&scene, &["--yes", "--force", "--delete-sent"]).expect(0);
     assert!(!verifies(&scene));
 }

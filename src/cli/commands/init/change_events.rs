@@ -128,7 +128,7 @@ pub(super) async fn init_change_events(
     place.write(&place.connector, &files::connector(&name, pairs))?;
     let user = &login.database.user;
     notes.extend(schemas.advice(&session, publication, user).await?);
-    let trial = try_out(request, &place.connector, None, lacks_publication, dialogue).await;
+    let code = try_out(request, &place.connector, None, lacks_publication, dialogue).await;
 
     let layout = Layout::stdout();
     let files = request.connector_files(&place.connector);
@@ -156,7 +156,7 @@ pub(super) async fn init_change_events(
     }
     steps.extend([Step::walpost(CHECK, &["check"]), Step::walpost(START, &RUN)]);
     answer(&(text + &next_steps(steps, &files)))?;
-    Ok(trial.code)
+    Ok(code)
 }
 
 /// The tables to publish: the `named` ones, those of the schemas, and their children.

@@ -216,7 +216,7 @@ async fn init_outbox(
         type_column,
     ));
     pairs.extend(chosen.map(|it| (partitioner::PROPERTY.to_owned(), it.name().to_owned())));
-    let unverified = verification::add(request, &name, &mut pairs, &login, &mut probed).await;
+    verification::add(request, &name, &mut pairs, &login, &mut probed).await;
     place.write(&place.connector, &files::connector(&name, pairs))?;
     if let Some(choice) = choice {
         choice.report(dialogue);
@@ -224,7 +224,7 @@ async fn init_outbox(
     if request.sample {
         sample::write(&place, &name, kafka, &login, secret, &table)?;
     }
-    let trial = try_out(
+    let code = try_out(
         request,
         &place.connector,
         probed,
@@ -232,15 +232,11 @@ async fn init_outbox(
         dialogue,
     )
     .await;
-    if let Some(reason) = unverified {
-        let reason = reason.for_connector(&request.connector_files(&place.connector));
-        dialogue.note(verification::without_repetition(reason, &trial.problems));
-    }
     answer(&next(request, &place, &login, &table, polled))?;
     if let Some(cleanup) = cleanup {
         answer(&cleanup.schedule())?;
     }
-    Ok(trial.code)
+    Ok(code)
 }
 
 impl InitRequest {

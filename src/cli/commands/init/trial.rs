@@ -24,14 +24,6 @@ pub(super) async fn probe_kafka(worker: &Worker, source: &SourceConnector) -> Pr
     answer.unwrap_or_else(|_| Err(Failure::retriable("timed out")))
 }
 
-/// What the test of a file has found.
-pub(super) struct Trial {
-    /// The exit code of the first problem.
-    pub(super) code: u8,
-    /// The problems that were printed as still to do.
-    pub(super) problems: Vec<Diagnostic>,
-}
-
 /// Reports a publication that `init` may not create. Its `steps` have the options that the file was written for.
 pub(super) fn report_missing_publication(name: &str, steps: Vec<Step>, dialogue: &Dialogue) {
     dialogue.still_to_do(
@@ -48,24 +40,21 @@ fn creates_publication(problem: &Diagnostic) -> bool {
 
 /// Lets `check` look at the file, and tells what is still to be done. Kafka may be out of reach from here:
 /// that is told, and no fault of the file. After [`report_missing_publication`], the statement of `check` is left
-/// out, because only one of the two can be run.
+/// out, because only one of the two can be run. Returns the exit code of the first problem.
 pub(super) async fn try_out(
     request: &InitRequest,
     file: &Path,
     probed: Option<Probe>,
     is_publication_reported: bool,
     dialogue: &Dialogue,
-) -> Trial {
+) -> u8 {
     let config = match load(&request.files(file)) {
         Ok(loaded) => loaded.config,
         Err(problems) => {
             for problem in problems {
                 dialogue.still_to_do(problem.diagnostic());
             }
-            return Trial {
-                code: Class::Config.exit_code(),
-                problems: Vec::new(),
-            };
+            return Class::Config.exit_code();
         }
     };
     try_out_config(
@@ -87,10 +76,9 @@ pub(super) async fn try_out_config(
     mut probed: Option<Probe>,
     is_publication_reported: bool,
     dialogue: &Dialogue,
-) -> Trial {
+) -> u8 {
     let files = request.connector_files(file);
     let mut code = None;
-    let mut problems = Vec::new();
     for connector in &config.connectors {
         let Connector::Source(source) = connector else {
             continue;
@@ -128,15 +116,11 @@ pub(super) async fn try_out_config(
                     if is_publication_reported && creates_publication(&problem) {
                         continue;
                     }
-                    dialogue.still_to_do(problem.clone().within(subject.label()));
-                    problems.push(problem);
+                    dialogue.still_to_do(problem.within(subject.label()));
                 }
                 _ => {}
             }
         }
     }
-    Trial {
-        code: code.unwrap_or(0),
-        problems,
-    }
+    code.unwrap_or(0)
 }

@@ -362,7 +362,7 @@ impl<'a> Preparation<'a> {
             false,
             dialogue,
         );
-        let code = Box::pin(trial).await.code;
+        let code = Box::pin(trial).await;
         if code == Class::Gap.exit_code() && !self.request.start_over {
             let note = Diagnostic::new("a database that was reset on purpose needs no recovery");
             dialogue.note(note.step(self.start_over_step()).see(START_OVER));
