@@ -31,7 +31,7 @@ impl ExistingRows {
     fn of(connector: &SourceConnector) -> Self {
         Self {
             are_wanted: connector.snapshot.mode != SnapshotMode::NoData
-                || connector.recovery.verify_interval.is_some(),
+                || connector.recovery.requires_verification(),
             expects_slot: connector.snapshot.expects_existing_slot,
             has_hiding_rules: connector.hides_by_name(),
         }

@@ -131,9 +131,10 @@ pub(in super::super) static OWN: Family = Family {
         works(
             "verify.interval.ms",
             Kind::Millis(0),
-            "0",
-            "Interval at which the active connector [compares its new rows with \
-             Kafka](verification.md#in-the-background); 0 disables it. Only for an outbox.",
+            "60000",
+            "Interval at which an outbox connector [compares its new rows with \
+             Kafka](verification.md#in-the-background); 0 disables it. If the property is not set, an \
+             unmet requirement turns verification off instead of being an error.",
         ),
         works(
             "outbox.version.column",

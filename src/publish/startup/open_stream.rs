@@ -22,6 +22,7 @@ use crate::records::route_table;
 use crate::source::{
     Foreign, ProtocolSwitch, Replication, ReplicationSlot, SlotState, Source, StartOptions,
 };
+use crate::verify::outbox::requirements::background_interval;
 use crate::verify::outbox::{begin_with_stream, last_routing_change, note_routing};
 
 /// Where the stream begins, and on which connection.
@@ -147,7 +148,7 @@ async fn begin_verification(
     let horizon = &context.observers.horizon;
     ready.sampler.start_scope(&ready.session).await?;
     let verifies =
-        connector.recovery.verify_interval.is_some() || horizon.current().1.verified.is_some();
+        background_interval(connector).is_some() || horizon.current().1.verified.is_some();
     let is_rerouted = last_routing_change(connector, &horizon.current().1).is_some();
     let now = if verifies || is_rerouted {
         ready.sampler.sample(&ready.session).await?
