@@ -47,7 +47,7 @@ BEGIN
         END IF;
     END LOOP;
     FOR shard IN 0 .. shards - 1 LOOP
-        -- Inserts only: otherwise Postgres rejects every DELETE on the table, because the filter's
+        -- Inserts only: otherwise Postgres rejects every UPDATE and DELETE on the table, because the filter's
         -- column is not part of the replica identity.
         EXECUTE format(
             'CREATE PUBLICATION %I FOR TABLE outbox %s WHERE ((%s) %% %s = %s AND (%s))

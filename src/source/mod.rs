@@ -69,6 +69,7 @@ pub(crate) use publication::replica_identity::{
     with_planned_identities,
 };
 pub(crate) use publication::switch::PublicationSwitch;
+pub(crate) use publication::updates::{gains_updates, publish_option};
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, omits_generated_column};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;

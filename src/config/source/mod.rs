@@ -286,7 +286,7 @@ fn publication(view: &View<'_>, own: &View<'_>) -> Publication {
         },
         via_partition_root: view.flag("publish.via.partition.root"),
         tolerate_mismatch: own.choice("publication.mismatch.strategy") == "warn",
-        prefers_inserts_only: false,
+        omits_deletes: false,
     }
 }
 

@@ -236,9 +236,9 @@ pub(crate) struct Publication {
     pub(crate) via_partition_root: bool,
     /// `publication.mismatch.strategy` is `warn`: run although it cannot deliver.
     pub(crate) tolerate_mismatch: bool,
-    /// An outbox's new publication gets updates and deletes only if the configuration needs them. No property
+    /// An outbox's new publication gets deletes only if the configuration needs them. No property
     /// sets this, only `init --for`.
-    pub(crate) prefers_inserts_only: bool,
+    pub(crate) omits_deletes: bool,
 }
 
 /// `publication.autocreate.mode`. All modes that create do so for the outbox tables only; see

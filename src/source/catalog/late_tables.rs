@@ -103,10 +103,19 @@ impl Catalog<'_> {
         if rows.is_empty() {
             return Ok(Vec::new());
         }
+        // `ALTER PUBLICATION … SET` renews the publication's `xmin`, which an older member reveals.
+        let members = publication
+            .tables
+            .values()
+            .chain(publication.schemas.values());
+        let is_unaltered = members
+            .min_by_key(|member| member.oid)
+            .is_some_and(|first| first.xid == publication.xid);
         // DDL rewrites a table's row in pg_class, but not the dependency of its row type, whose `xmin`
         // is therefore the transaction that created the table.
         let sql = format!(
-            "SELECT json_build_array(m.oid, relation, label, (NOT xid = '{}'::xid AND age(xid) BETWEEN 0 AND \
+            "SELECT json_build_array(m.oid, relation, label, (NOT ({is_unaltered} AND xid = '{}'::xid) \
+             AND age(xid) BETWEEN 0 AND \
              (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = {})) IS TRUE, \
              xid::text::bigint, d.xmin::text::bigint, CASE WHEN command > ALL (SELECT e.cmin::text::bigint \
              FROM pg_depend e WHERE (e.refclassid, e.refobjid) = (d.refclassid, d.refobjid) \

@@ -66,6 +66,11 @@ impl Publication {
         comment.starts_with(Self::FOR_SCHEMAS)
     }
 
+    /// Whether it has the operations that `init` and `sql/publication.sql` give to an outbox with a key.
+    pub(crate) fn has_only_inserts_and_updates(&self) -> bool {
+        self.inserts && self.updates && !self.deletes && !self.truncates
+    }
+
     /// The connector's publication before it is created.
     pub(crate) fn planned(connector: &SourceConnector) -> Self {
         Self {

@@ -2,7 +2,8 @@
 //!
 //! The connector's own checks decide which tables are safe to publish. `publication.autocreate.mode` limits what the
 //! connector does by itself, so it does not limit the administrator. Nothing is ever removed from a publication,
-//! and its options, row filters and column lists stay.
+//! and its row filters and column lists stay. So do its options, except that it may lose `update` for an outbox table
+//! without a key.
 
 use super::{Check, RouteTable};
 use crate::common::diagnostic::{Diagnostic, Step};
@@ -73,7 +74,7 @@ impl<'a> PublicationPlan<'a> {
         }
         if is_new && connector.change_events.is_none() {
             // As `init --install` creates it, so that `publication.sql` can fill it again.
-            connector.publication.prefers_inserts_only = true;
+            connector.publication.omits_deletes = true;
             let tables = catalog.selected_tables(&connector.tables).await?;
             connector.publication.via_partition_root |=
                 !may_need_partition_names(&connector, &tables);

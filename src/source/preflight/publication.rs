@@ -16,10 +16,10 @@ use crate::source::publication::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::other_readers::OtherReaders;
 use crate::source::publication::replica_identity::lacks_identity;
 use crate::source::publication::row_filter::missing_row_filter;
+use crate::source::publication::updates::{narrowing_statement, narrowing_step};
 use crate::source::publication::{
     SWITCH_GUIDE, alter_statement, create_statements, creation_disabled, identity_statements,
-    in_transaction, inserts_only, may_be_empty, narrowing_problem, needs_updates, switch_steps,
-    verify_mode,
+    in_transaction, may_be_empty, narrowing_problem, needs_updates, switch_steps, verify_mode,
 };
 
 const NEEDS_IDENTITY: &str = "First give it a primary key as its replica identity, or let the \
@@ -129,11 +129,13 @@ impl Check<'_> {
             row_filters = Catalog::new(self.session)
                 .row_filters(&state, tables)
                 .await?;
-            if settings.autocreate == Autocreate::Filtered {
-                other_reader = ReplicationSlot::of(self.session, self.connector)
-                    .other_reader()
-                    .await?;
-            }
+        }
+        let may_lose_updates =
+            state.has_only_inserts_and_updates() && tables.iter().any(Table::lacks_identity);
+        if may_lose_updates || (!self.streaming && settings.autocreate == Autocreate::Filtered) {
+            other_reader = ReplicationSlot::of(self.session, self.connector)
+                .other_reader()
+                .await?;
         }
         let mut additions = Vec::new();
         if !self.asks_about_readers && !state.all_tables && !self.lets_publication_choose(&state) {
@@ -337,14 +339,11 @@ impl Check<'_> {
         let keyless = self.connector.change_events.is_none()
             && state.needs_identity
             && table.lacks_identity();
-        let may_narrow =
-            at_start && existing.other_reader.is_none() && !needs_updates(self.connector);
-        let narrow = may_narrow.then(|| {
-            let name = identifier(&settings.name);
-            let option = inserts_only(self.connector);
-            format!("ALTER PUBLICATION {name} SET ({option})")
-        });
-        let safeguard = table.identity_statement().or(narrow).filter(|_| keyless);
+        let safeguard = if keyless {
+            self.safeguard(table, existing, at_start)
+        } else {
+            None
+        };
         let breaks_writes = keyless && safeguard.is_none();
         if missing.is_empty() {
             // Its present partitions are published, but only the root covers later ones.
@@ -358,7 +357,7 @@ impl Check<'_> {
         if keyless {
             lacks = lacks.detail(NEEDS_IDENTITY);
         }
-        let steps = self.addition_steps(table, &statement, keyless);
+        let steps = self.addition_steps(table, &statement, existing, keyless);
         let problem = if state.via_root && state.includes(table) {
             Diagnostic::new(format!(
                 "publication \"{}\" publishes partitions under their root's name, so \
@@ -396,18 +395,53 @@ impl Check<'_> {
         self.undeliverable(table, problem, existing.in_use);
     }
 
+    /// The statement that keeps the updates and deletes of a `table` without a replica identity working once it is added.
+    fn safeguard(&self, table: &Table, existing: &Existing, at_start: bool) -> Option<String> {
+        let state = &existing.state;
+        if existing.other_reader.is_some() || needs_updates(self.connector) {
+            return table.identity_statement();
+        }
+        // The first table of a publication that is altered with it would not count as published late.
+        if state.has_only_inserts_and_updates() && !state.tables.is_empty() {
+            return Some(narrowing_statement(&state.name, false));
+        }
+        let has_truncates = self.connector.routing.truncate_events;
+        table
+            .identity_statement()
+            .or_else(|| at_start.then(|| narrowing_statement(&state.name, has_truncates)))
+    }
+
     /// Precedes a statement that publishes `table` with the privileges that snapshots and comparisons need.
-    fn addition_steps(&self, table: &Table, statement: &str, is_keyless: bool) -> Vec<Step> {
+    fn addition_steps(
+        &self,
+        table: &Table,
+        statement: &str,
+        existing: &Existing,
+        is_keyless: bool,
+    ) -> Vec<Step> {
+        let state = &existing.state;
         let mut steps = Vec::new();
         if !table.may_select {
             steps = table.grant_steps(&self.connector.database.user);
         }
-        steps.push(if is_keyless {
-            let instruction = "Only once its updates and deletes are safe, add it as the owner of the publication and the table";
-            Step::sql(instruction, statement).manual()
+        let addition = Step::sql(
+            "As the owner of the publication and the table, add it",
+            statement,
+        );
+        if !is_keyless {
+            steps.push(addition);
+            return steps;
+        }
+        let both = [narrowing_step(&state.name, state.truncates), addition];
+        if state.has_only_inserts_and_updates()
+            && existing.other_reader.is_none()
+            && !needs_updates(self.connector)
+        {
+            steps.extend(both);
         } else {
-            Step::sql("As the owner of the publication and the table, add it", statement)
-        });
+            // A reader may need the updates or the deletes.
+            steps.extend(both.map(Step::manual));
+        }
         steps
     }
 
@@ -425,7 +459,7 @@ impl Check<'_> {
         safeguard: Option<String>,
         missing: Option<MissingTable>,
     ) {
-        let statements = std::iter::once(&statement).chain(&safeguard);
+        let statements = safeguard.iter().chain([&statement]);
         self.planned.extend(statements.cloned());
         self.changes.push(PublicationChange {
             table: qualified(&table.0, &table.1),

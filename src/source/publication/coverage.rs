@@ -50,7 +50,7 @@ pub(in crate::source) struct PublicationChange {
     /// The quoted name.
     pub(in crate::source) table: String,
     pub(in crate::source) statement: String,
-    /// Runs in the same transaction: gives the table a replica identity, or narrows the publication to
+    /// Runs first, in the same transaction: gives the table a replica identity, or narrows the publication to
     /// inserts.
     pub(in crate::source) safeguard: Option<String>,
     /// `None` if the table's events arrive without the change.
@@ -163,13 +163,13 @@ impl Coverage {
             let wait = lock_wait(session, self.slot_exists);
             let attempt = format!("alter the publication for table {table}");
             let result = if let Some(safeguard) = safeguard {
-                let sql = format!("{statement}; {safeguard}");
+                let sql = format!("{safeguard}; {statement}");
                 wait.run_exclusive(session, &attempt, &sql, table).await
             } else {
                 let tables = std::slice::from_ref(table);
                 wait.run(session, &attempt, statement, tables).await
             };
-            let statements = std::iter::once(statement).chain(safeguard).cloned();
+            let statements = safeguard.iter().chain([statement]).cloned();
             match result.map_err(|failure| with_manual_steps(failure, statements.collect())) {
                 Ok(()) => {
                     if let Some(statement) = safeguard {

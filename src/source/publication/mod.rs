@@ -3,7 +3,7 @@
 //! - The publication stays narrow, and is compared with the selected tables at startup and every 10 s. Periodic
 //!   work that locks tables opens its own session, because the stream awaits the shared one.
 //! - An outbox table without a replica identity gets `REPLICA IDENTITY FULL` no later than it is published.
-//!   Publications of keyed tables keep all operations, so that updates are noticed.
+//!   A start gives a publication of keyed tables all operations, unless the connector marks rows. See [`updates`].
 //! - Nothing is removed from a publication while the database has another logical slot, or another connector
 //!   holds its setup lock to create one: the catalog does not say who reads a publication.
 //!
@@ -18,6 +18,7 @@ pub(super) mod probe;
 pub(super) mod replica_identity;
 pub(super) mod row_filter;
 pub(super) mod switch;
+pub(super) mod updates;
 
 use super::catalog::{Catalog, Publication, Table, TableName};
 use super::change_events::publication::{Operations, comment_statement, is_left_out, members};
@@ -34,6 +35,7 @@ use coverage::Coverage;
 use draft::{TABLES_PER_TRANSACTION, create_in_batches};
 use replica_identity::set_identities;
 use row_filter::missing_row_filter;
+use updates::{gains_updates, publish_option};
 
 /// For statements that an operator runs. The application's statements queue behind an exclusive lock request.
 const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
@@ -299,23 +301,15 @@ pub(super) fn needs_updates(connector: &SourceConnector) -> bool {
         || (routing.transaction_topic.is_some() && (routing.update_events || routing.delete_events))
 }
 
-/// The option for a publication whose tables need no replica identity.
-pub(super) fn inserts_only(connector: &SourceConnector) -> &'static str {
-    if connector.routing.truncate_events {
-        "publish = 'insert, truncate'"
-    } else {
-        "publish = 'insert'"
-    }
-}
-
 /// The statements with which a new publication can publish updates and deletes; `None` if it publishes
-/// only inserts. A table is altered only for a connector that [`needs_updates`]. Each statement follows the
+/// no deletes. A table is altered only for a connector that [`needs_updates`]. Each statement follows the
 /// quoted name of its table.
 pub(super) fn identity_statements(
     connector: &SourceConnector,
     tables: &[Table],
 ) -> Option<Vec<(String, String)>> {
-    if connector.publication.prefers_inserts_only && !needs_updates(connector) {
+    let marks_rows = connector.recovery.mark_statement.is_some();
+    if marks_rows || (connector.publication.omits_deletes && !needs_updates(connector)) {
         return None;
     }
     let keyless = tables.iter().filter(|table| table.lacks_identity());
@@ -366,7 +360,10 @@ fn plan_creation(
     } else if let Some(identities) = identity_statements(connector, tables) {
         (None, has_tables.then_some(identities))
     } else {
-        (Some(inserts_only(connector).to_owned()), None)
+        let marks_rows = connector.recovery.mark_statement.is_some();
+        let has_updates = has_tables && gains_updates(tables, marks_rows);
+        let option = publish_option(has_updates, connector.routing.truncate_events);
+        (Some(option), None)
     };
     let mut options = Vec::from_iter(publish);
     if connector.publication.via_partition_root {

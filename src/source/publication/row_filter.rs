@@ -3,6 +3,7 @@
 //! No property names that filter. Every release has written it, in parentheses, as the first condition of the table's
 //! snapshot override. An operator may have changed either of them since, so walpost only offers the statement.
 
+use super::updates::narrowing_step;
 use super::{SWITCH_GUIDE, member, switch_steps};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::config::{Autocreate, SourceConnector};
@@ -60,13 +61,18 @@ pub(in crate::source) fn missing_row_filter(
         return Some(problem.step(create(name)));
     };
     let can_filter = !publication.all_tables
-        && !publication.needs_identity
+        && (!publication.needs_identity || publication.has_only_inserts_and_updates())
         && (publication.via_root || !table.partitioned);
     if sender.is_none() && can_filter {
-        return Some(problem.step(Step::sql(
+        let mut steps = Vec::new();
+        if publication.updates {
+            steps.push(narrowing_step(name, false));
+        }
+        steps.push(Step::sql(
             "As the owner of the publication and the table, add it with the filter",
             format!("ALTER PUBLICATION {} ADD {filtered}", identifier(name)),
-        )));
+        ));
+        return Some(problem.steps(steps));
     }
     // Another connector may need the rows of the existing publication.
     let second = format!("{:.54}_filtered", connector.slot.name);

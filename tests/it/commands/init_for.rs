@@ -560,8 +560,8 @@ fn an_outbox_gets_the_publication_of_install_unless_its_file_needs_updates() {
     scene.sql(&drop);
     let connector = scene.connector();
     prepare(&scene, &connector, &[]).expect(0);
-    let only_inserts = format!("{count} not (pubupdate or pubdelete or pubtruncate)");
-    assert_eq!(scene.number(&only_inserts), Some(1));
+    let without_deletes = format!("{count} pubupdate and not (pubdelete or pubtruncate)");
+    assert_eq!(scene.number(&without_deletes), Some(1));
 
     scene.sql(&drop);
     let strict = connector
@@ -572,7 +572,7 @@ fn an_outbox_gets_the_publication_of_install_unless_its_file_needs_updates() {
         )
         .set("transforms.outbox.table.op.invalid.behavior", "fatal");
     prepare(&scene, &strict, &[]).expect(0);
-    assert_eq!(scene.number(&format!("{count} pubupdate")), Some(1));
+    assert_eq!(scene.number(&format!("{count} pubdelete")), Some(1));
 }
 
 #[test]

@@ -272,6 +272,41 @@ fn publishing_a_table_without_a_key_does_not_break_its_deletes() {
 }
 
 #[test]
+fn a_publication_of_inserts_and_updates_loses_its_updates_before_a_table_without_a_key() {
+    for mode in ["all_tables", "disabled"] {
+        let mut scene = scene();
+        let name = scene.name.clone();
+        scene.sql(&format!(
+            "create publication {name} for table t1.outbox with (publish = 'insert, update')"
+        ));
+        let connector = connector(&scene, mode);
+        let mut walpost = start(&scene, &connector);
+        walpost.stop();
+        scene.sql(
+            "create schema t2; create table t2.outbox (like public.outbox including defaults)",
+        );
+        insert(&mut scene, "t2.outbox", "early");
+        if mode == "disabled" {
+            let checked = run_files(&["check"], &scene.worker(), &[&connector]).expect(2);
+            let text = checked.text();
+            let statements: String = text
+                .lines()
+                .filter(|line| line.contains("ALTER PUBLICATION"))
+                .collect();
+            // In one transaction, which must not hide that the table is late.
+            scene.sql(&statements);
+        }
+        let mut walpost = walpost.again().allowing("t2.outbox").allowing(FOUND);
+        walpost.wait_streaming();
+        wait_late_tables(&mut walpost, 1);
+        scene.sql("update t2.outbox set type = 'U'");
+        let with_updates = "select count(*) from pg_publication where pubupdate";
+        assert_eq!(scene.number(with_updates), Some(0), "{mode}");
+        walpost.stop();
+    }
+}
+
+#[test]
 fn a_locked_table_is_added_later_and_delays_no_other() {
     let mut scene = scene();
     let mut walpost = start(&scene, &connector(&scene, "all_tables"));

@@ -31,13 +31,52 @@ fn an_empty_publication_of_inserts_gets_the_table() {
 }
 
 #[test]
+fn only_a_table_with_a_key_gets_updates_in_a_new_or_refilled_publication() {
+    let mut scene = resend::scene(&[]);
+    let leaf = "partition by list (id); create table leaf partition of outbox";
+    for (table, has_key) in [
+        ("(id int primary key)".to_owned(), true),
+        (format!("(id int primary key) {leaf} default"), true),
+        (format!("(id int) {leaf} (primary key (id)) default"), false),
+        ("(id int)".to_owned(), false),
+        ("(id int primary key deferrable)".to_owned(), false),
+        (
+            "(id int primary key); alter table outbox replica identity nothing".to_owned(),
+            false,
+        ),
+        (
+            "(id int primary key); create table child () inherits (outbox)".to_owned(),
+            false,
+        ),
+        (
+            "(id int, g int generated always as (1) stored primary key)".to_owned(),
+            scene.postgres.major() < 18,
+        ),
+    ] {
+        for earlier in [
+            "",
+            "create publication dbz_publication with (publish = 'insert, update')",
+        ] {
+            scene.sql(&format!(
+                "{CLEAN}; drop publication if exists dbz_publication; create table outbox {table}; {earlier}"
+            ));
+            scene.sql(&file("publication.sql"));
+            assert_eq!(published_outboxes(&mut scene), Some(1), "{table}");
+            let updates = scene.number("select count(*) from pg_publication where pubupdate");
+            assert_eq!(updates, Some(has_key.into()), "{table}; {earlier}");
+            scene
+                .sql("insert into outbox values (1); update outbox set id = 2; delete from outbox");
+        }
+    }
+}
+
+#[test]
 fn any_other_publication_is_unchanged_and_updates_and_deletes_still_work() {
     let mut scene = resend::scene(&[]);
     // Without a replica identity, a publication of updates or deletes would make them fail.
     scene.sql("create table outbox (id int); create table other (id int); create schema empty");
     let mut publications = vec![
         "",
-        "with (publish = 'insert, update')",
         "with (publish = 'insert, delete')",
         "with (publish = 'insert, truncate')",
         "with (publish = '')",

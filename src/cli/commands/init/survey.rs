@@ -120,7 +120,7 @@ pub(super) async fn has_other_reader(
     table: &OutboxTable,
     name: &str,
 ) -> Result<bool, Failure> {
-    // Publications for polled tables publish only inserts, as do those of `sql/publication.sql`.
+    // Publications for polled tables publish no deletes, nor do those of `sql/publication.sql`.
     let polled = publication_of(session, table, true).await?.is_some();
     let own = slot_name(name);
     let database = own.trim_end_matches("outbox");
@@ -192,11 +192,11 @@ pub(super) async fn stream(
 }
 
 /// The publication that holds the table: Debezium's default, or else the one with the fewest others.
-/// One with `only_inserts` must also have every row and column.
+/// One that `is_for_marking` must also have every row and column, no deletes, and no updates that Postgres would reject.
 async fn publication_of(
     session: &Session,
     table: &OutboxTable,
-    only_inserts: bool,
+    is_for_marking: bool,
 ) -> Result<Option<String>, Failure> {
     let catalog = Catalog::new(session);
     let Some(table) = catalog.table_named(&table.label()).await? else {
@@ -207,9 +207,10 @@ async fn publication_of(
         let mut members = table
             .with_partitions()
             .filter_map(|table| it.tables.get(&table.oid));
+        let is_unfit = it.deletes || (it.updates && table.lacks_identity());
         it.inserts
             && table.with_partitions().any(|table| it.sends(table))
-            && !(only_inserts && (it.needs_identity || members.any(is_restricted)))
+            && !(is_for_marking && (is_unfit || members.any(is_restricted)))
     };
     let tables = catalog.all_tables().await?;
     let rank = |it: Publication| {

@@ -14,6 +14,7 @@ use crate::postgres::identifier;
 use crate::source::catalog::Table;
 use crate::source::named::UnmatchedRule;
 use crate::source::publication::in_transaction;
+use crate::source::publication::updates::narrowing_step;
 
 const COLUMNS_PAGE: &str = "docs/hide-columns.md#stop-before-a-hidden-value";
 const TABLES_PAGE: &str = "docs/hide-columns.md#a-mask-or-filter-no-longer-applies";
@@ -331,6 +332,12 @@ fn restore_steps(
     let Some(table) = &membership.restrictable else {
         return Vec::new();
     };
+    let mut steps = Vec::new();
+    let mut identity = membership.identity;
+    if connector.change_events.is_none() && membership.has_only_inserts_and_updates {
+        steps.push(narrowing_step(&connector.publication.name, false));
+        identity = None;
+    }
     let mut statements = Vec::new();
     let mut member = format!("ONLY {table}");
     let earlier = names.earlier(seen);
@@ -344,7 +351,7 @@ fn restore_steps(
         Vec::from_iter(columns.map(|it| it.name.clone()))
     });
     if let Some(columns) = membership.column_list.clone().or(listed) {
-        if columns.is_empty() || membership.identity == Some('f') {
+        if columns.is_empty() || identity == Some('f') {
             return Vec::new();
         }
         let columns = Vec::from_iter(columns.iter().map(|it| identifier(it)));
@@ -354,7 +361,7 @@ fn restore_steps(
         let Some(condition) = &filter.condition else {
             return Vec::new();
         };
-        if membership.identity.is_some() && membership.identity != filter.identity {
+        if identity.is_some() && identity != filter.identity {
             if filter.identity != Some('f') {
                 return Vec::new();
             }
@@ -371,10 +378,11 @@ fn restore_steps(
     statements.push(format!(
         "ALTER PUBLICATION {publication} ADD TABLE {member}"
     ));
-    in_transaction(
+    steps.extend(in_transaction(
         "As the owner of the publication and the table, hide its values again",
         statements,
-    )
+    ));
+    steps
 }
 
 /// Adds the steps that skip the changes before the LSN `before`, and publish what the row filter passes.

@@ -57,6 +57,8 @@ pub(super) struct Membership {
     pub(super) row_filter: Option<SeenFilter>,
     /// Its `relreplident`, if the publication has updates or deletes.
     pub(super) identity: Option<char>,
+    /// See [`Publication::has_only_inserts_and_updates`].
+    pub(super) has_only_inserts_and_updates: bool,
     /// Its quoted name, if the publication can give it a column list or a row filter.
     pub(super) restrictable: Option<String>,
     /// The publication names the table itself.
@@ -90,6 +92,7 @@ impl Membership {
                 condition: None,
             }),
             identity: publication.needs_identity.then_some(table.identity),
+            has_only_inserts_and_updates: publication.has_only_inserts_and_updates(),
             restrictable: is_restrictable.then(|| table.qualified()),
             is_named: member.is_some(),
         }

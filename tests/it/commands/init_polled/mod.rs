@@ -110,8 +110,11 @@ fn the_role_can_mark_and_no_more(scene: &mut Scene) {
     );
     let expected = 1 + i64::from(mark.starts_with("DELETE"));
     assert_eq!(scene.number(&privileges), Some(expected), "{mark}");
-    let others = "select count(*) from pg_publication where pubupdate or pubdelete";
-    assert_eq!(scene.number(others), Some(0));
+    let marks_rows = !mark.is_empty();
+    let others = format!(
+        "select count(*) from pg_publication where pubdelete or (pubupdate and {marks_rows})"
+    );
+    assert_eq!(scene.number(&others), Some(0));
 }
 
 #[test]

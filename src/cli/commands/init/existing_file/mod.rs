@@ -324,11 +324,14 @@ impl<'a> Preparation<'a> {
         } else {
             "an added table has no row filter or column list"
         };
-        dialogue.note(
-            Diagnostic::new(summary)
-                .detail("If you rely on them to hide values, set them before the connector starts with this file.")
-                .see("docs/hide-columns.md"),
-        );
+        let mut note = Diagnostic::new(summary)
+            .detail("If you rely on them to hide values, set them before the connector starts with this file.");
+        if source.change_events.is_none() {
+            note = note.detail(
+                "First let the publication publish only inserts, or Postgres may reject the table's updates.",
+            );
+        }
+        dialogue.note(note.see("docs/hide-columns.md"));
         let has_partitions = plan.published.iter().any(|table| table.partitioned);
         if plan.is_new
             && has_partitions

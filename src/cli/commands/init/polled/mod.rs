@@ -39,7 +39,8 @@ use crate::common::text::counted;
 use crate::dry_run::relay::RelayRows;
 use crate::kafka::KeyPartitioner;
 use crate::postgres::{Session, is_refusal};
-use crate::source::{OutboxColumns, OutboxTable};
+use crate::source::catalog::{Catalog, Table};
+use crate::source::{OutboxColumns, OutboxTable, gains_updates, publish_option};
 
 /// What the command line says about a polling relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
@@ -131,6 +132,8 @@ pub(super) struct Polled {
     /// The topics of some rows, whose records show the partitioner.
     pub(super) topics: Vec<String>,
     pub(super) filter: Option<Filter>,
+    /// The table and those that inherit from it, which its publication gets too.
+    members: Vec<Table>,
     pub(super) rows: RelayRows,
     /// What marking does, for the user.
     pub(super) marker: String,
@@ -145,17 +148,39 @@ pub(super) struct Polled {
 }
 
 impl Polled {
-    /// The statement that creates its publication. That publishes only inserts, so neither a row filter
-    /// nor a missing primary key can make an update or a delete fail.
+    /// The statement that creates its publication, under which no update or delete fails.
     pub(super) fn publication(&self, name: &str) -> String {
         let filter = self.filter.as_ref().map(|it| format!(" WHERE {}", it.sql));
+        let marks_rows = self.privilege.is_some();
+        let has_updates = filter.is_none() && gains_updates(&self.members, marks_rows);
         format!(
-            "CREATE PUBLICATION {name} FOR TABLE {}{} WITH (publish = 'insert', \
-             publish_via_partition_root = true)",
+            "CREATE PUBLICATION {name} FOR TABLE {}{} WITH ({}, publish_via_partition_root = true)",
             self.table.qualified(),
-            filter.unwrap_or_default()
+            filter.unwrap_or_default(),
+            publish_option(has_updates, false)
         )
     }
+}
+
+/// The table `label` and those that inherit from it.
+async fn with_children(session: &Session, label: &str) -> Result<Vec<Table>, Failure> {
+    let catalog = Catalog::new(session);
+    let Some(parent) = catalog.table_named(label).await? else {
+        return Ok(Vec::new());
+    };
+    let mut tables = Vec::new();
+    if parent.has_children {
+        let children: Vec<u32> = catalog
+            .all_tables()
+            .await?
+            .iter()
+            .filter(|table| table.parents.contains(&parent.oid))
+            .map(|table| table.oid)
+            .collect();
+        tables = catalog.tables(&children).await?;
+    }
+    tables.push(parent);
+    Ok(tables)
 }
 
 /// The columns of a table that suggest a polling relay.
@@ -273,6 +298,7 @@ pub(super) async fn examine(
         privilege: layout.privilege(),
         topics,
         filter,
+        members: with_children(session, &table.label()).await?,
         rows: layout.rows(),
         marker: layout.marking(),
         is_marker_given: !options.sent_column.is_empty() || options.sent_value.is_some(),
