@@ -68,6 +68,7 @@ fn storage(settings: &Settings, stem: &str) -> StorageTopic {
     let prefix = format!("{stem}.storage.");
     let view = settings.view("", &WORKER);
     let own = ["topic", "partitions", "replication.factor", "file.filename"];
+    let factor = format!("{prefix}replication.factor");
     StorageTopic {
         name: view.text(&format!("{prefix}topic")),
         partitions: match stem {
@@ -75,7 +76,7 @@ fn storage(settings: &Settings, stem: &str) -> StorageTopic {
             "config" => 1,
             _ => view.number(&format!("{prefix}partitions")),
         },
-        replication_factor: view.number(&format!("{prefix}replication.factor")),
+        replication_factor: view.configured(&factor).map(|_| view.number(&factor)),
         settings: settings
             .below(&prefix)
             .filter(|(name, _)| !own.contains(name) && *name != "cleanup.policy")

@@ -24,8 +24,6 @@ use crate::kafka::{
 /// How long a topic just created may take to appear.
 const CREATION: Duration = Duration::from_secs(10);
 const AUDIT_LOOKUP: Duration = Duration::from_secs(1);
-/// Connect's default for the dead-letter topic.
-const REPLICAS: i32 = 3;
 /// Room for what was too large elsewhere: about what a broker takes in one request.
 const MAX_MESSAGE_BYTES: &str = "104857600";
 
@@ -230,21 +228,13 @@ impl Log {
             .chain([("cleanup.policy", "delete"), ("retention.ms", "-1")])
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        let mut plan = TopicSpec {
+        let plan = TopicSpec {
             topic,
             partitions: 1,
-            replication_factor: self.topics.replication_factor.unwrap_or(REPLICAS),
+            replication_factor: self.topics.replication_factor,
             settings: &settings,
         };
-        let mut created = admin.create(&plan, creation).await;
-        if created
-            .as_ref()
-            .is_err_and(|error| error.code == Code::InvalidReplicationFactor)
-            && self.topics.replication_factor.is_none()
-        {
-            plan.replication_factor = -1;
-            created = admin.create(&plan, creation).await;
-        }
+        let created = admin.create(&plan, creation).await;
         created.map_err(|error| creation.mark(&error, not_created(what, &plan, &error)))?;
         if creation == Creation::ValidateOnly {
             return Ok(());

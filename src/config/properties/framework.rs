@@ -29,7 +29,7 @@ pub(in super::super) static FRAMEWORK: Family = Family {
         no_effect("errors.log.enable", Kind::Flag, "false", "Log each failed event.", "failed events are always logged, with event id, table and LSN"),
         no_effect("errors.log.include.messages", Kind::Flag, "false", "Log the failed record too.", "payloads are never logged"),
         works("errors.deadletterqueue.topic.name", Kind::Text, "", "Dead-letter topic for `errors.tolerance=all`. Created if missing. Not for change events."),
-        works("errors.deadletterqueue.topic.replication.factor", Kind::Number(-1, 32767), "3", "Replication factor of the dead-letter topic. The broker default applies with -1, or if unset on fewer than 3 brokers."),
+        works("errors.deadletterqueue.topic.replication.factor", Kind::Number(-1, 32767), "3", "Replication factor of the dead-letter topic; -1 uses the broker default. If unset, the topic also gets `min.insync.replicas=2`, or the broker defaults on fewer than 3 brokers."),
         works("errors.deadletterqueue.context.headers.enable", Kind::Flag, "false", "Add `__connect.errors.*` headers to dead-letter records."),
         works("topic.creation.groups", Kind::List, "", "Groups of topics, each with its `topic.creation.<group>.*`, in order."),
         works("exactly.once.support", Kind::Choice(&["requested", "required"]), "requested", "`required`: start only if the worker has `exactly.once.source.support=enabled`."),
@@ -99,7 +99,7 @@ pub(in super::super) static TOPIC_GROUP: Family = Family {
             group `default` covers topics that match no other group.",
     prefix: "topic.creation.<group>.",
     properties: &[
-        works("replication.factor", Kind::Number(-1, 32767), "-1", "Replication factor; -1 uses the broker default."),
+        works("replication.factor", Kind::Number(-1, 32767), "3", "Replication factor; -1 uses the broker default. If unset, the topic also gets `min.insync.replicas=2`, or the broker defaults on fewer than 3 brokers."),
         works("partitions", Kind::Number(-1, i32::MAX as i64), "-1", "Number of partitions; -1 uses the broker default."),
         works("include", Kind::Regexes, "", "Topics of the group."),
         works("exclude", Kind::Regexes, "", "Topics excluded from the group."),

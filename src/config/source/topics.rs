@@ -61,16 +61,20 @@ fn group(settings: &Settings, name: &str, default: Option<&TopicGroup>) -> Topic
         .filter(|(name, _)| !own.contains(name))
         .map(|(name, setting)| (name.to_owned(), setting.value.clone()))
         .collect();
-    let inherited = |name: &str, of: fn(&TopicGroup) -> i32| match default {
-        Some(default) if view.configured(name).is_none() => of(default),
-        _ => view.number(name),
+    let partitions = match default {
+        Some(default) if view.configured("partitions").is_none() => default.partitions,
+        _ => view.number("partitions"),
+    };
+    let replication_factor = match view.configured("replication.factor") {
+        Some(_) => Some(view.number("replication.factor")),
+        None => default.and_then(|default| default.replication_factor),
     };
     TopicGroup {
         name: name.to_owned(),
         include: default.map_or_else(Vec::new, |_| expressions(&view, "include")),
         exclude: default.map_or_else(Vec::new, |_| expressions(&view, "exclude")),
-        partitions: inherited("partitions", |group| group.partitions),
-        replication_factor: inherited("replication.factor", |group| group.replication_factor),
+        partitions,
+        replication_factor,
         settings,
     }
 }

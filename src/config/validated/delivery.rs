@@ -61,8 +61,8 @@ pub(crate) struct TopicGroup {
     pub(crate) exclude: Vec<fancy_regex::Regex>,
     /// `partitions`; -1 is the broker's default.
     pub(crate) partitions: i32,
-    /// `replication.factor`; -1 is the broker's default.
-    pub(crate) replication_factor: i32,
+    /// `replication.factor`; -1 is the broker's default, and `None` means that it is not set.
+    pub(crate) replication_factor: Option<i32>,
     /// Topic configuration.
     pub(crate) settings: BTreeMap<String, String>,
 }

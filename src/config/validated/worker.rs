@@ -75,8 +75,8 @@ pub(crate) struct StorageTopic {
     pub(crate) name: String,
     /// `….storage.partitions`; -1 is the broker's default.
     pub(crate) partitions: i32,
-    /// `….storage.replication.factor`; -1 is the broker's default.
-    pub(crate) replication_factor: i32,
+    /// `….storage.replication.factor`; -1 is the broker's default, and `None` means that it is not set.
+    pub(crate) replication_factor: Option<i32>,
     /// Other `….storage.*` settings, applied as topic configuration at creation.
     pub(crate) settings: BTreeMap<String, String>,
 }

@@ -3,9 +3,10 @@
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::retry::BROKER_TIMEOUT;
-use super::{Inspector, RequestError};
+use super::{ANY_TOPIC, Inspector, RequestError};
 use crate::common::error::Failure;
 use crate::common::foreign::{create_topics, delete_group};
+use crate::kafka::creation::DefaultReplication;
 use crate::kafka::{Creation, TopicSpec, code_of, failed_with};
 
 impl Inspector {
@@ -15,21 +16,58 @@ impl Inspector {
         plan: &TopicSpec<'_>,
         creation: Creation,
     ) -> Result<(), RequestError> {
-        self.request_creation(std::slice::from_ref(plan), creation)
+        self.create_replicated(std::slice::from_ref(plan), creation)
             .await
     }
 
     /// The same for several topics, in one request. After an error, some of them may have been created.
     pub(crate) async fn create_all(&self, plans: &[TopicSpec<'_>]) -> Result<(), RequestError> {
-        self.request_creation(plans, Creation::Create).await
+        self.create_replicated(plans, Creation::Create).await
+    }
+
+    /// Topics without a replication factor get the safest one that the cluster accepts.
+    async fn create_replicated(
+        &self,
+        plans: &[TopicSpec<'_>],
+        creation: Creation,
+    ) -> Result<(), RequestError> {
+        if plans.iter().any(|plan| plan.replication_factor.is_none()) {
+            for replication in self.preferred_replication().await? {
+                match self.request_creation(plans, creation, replication).await {
+                    Err(error) if is_rejection(error.code) => {
+                        tracing::debug!(?replication, code = ?error.code, "the cluster rejects a new topic");
+                    }
+                    result => return result,
+                }
+            }
+        }
+        self.request_creation(plans, creation, DefaultReplication::OF_BROKERS)
+            .await
+    }
+
+    async fn preferred_replication(&self) -> Result<Vec<DefaultReplication>, RequestError> {
+        let inspector = self.within(BROKER_TIMEOUT);
+        let brokers = inspector
+            .detached(|inspector| Ok(inspector.metadata(Some(ANY_TOPIC))?.brokers().len()))
+            .await?;
+        // Metadata omits a broker that is restarting, so with two, the controller decides whether there is a third.
+        if brokers < 2 {
+            return Ok(Vec::new());
+        }
+        let broker = self.broker_settings().await.unwrap_or_default();
+        Ok(DefaultReplication::preferred(&broker))
     }
 
     async fn request_creation(
         &self,
         plans: &[TopicSpec<'_>],
         creation: Creation,
+        default: DefaultReplication,
     ) -> Result<(), RequestError> {
-        let topics: Result<Vec<_>, _> = plans.iter().map(TopicSpec::to_new_topic).collect();
+        let topics: Result<Vec<_>, _> = plans
+            .iter()
+            .map(|plan| plan.to_new_topic(default))
+            .collect();
         let topics = topics.map_err(|_| Code::InvalidConfig)?;
         let validates = creation == Creation::ValidateOnly;
         let inspector = self.within(BROKER_TIMEOUT);
@@ -98,4 +136,16 @@ impl Inspector {
             Err(failed_with(&attempt, Code::NonEmptyGroup))
         }
     }
+}
+
+/// Whether a cluster that is too small, a policy or a quota may accept the topic with fewer replicas or settings.
+fn is_rejection(code: Code) -> bool {
+    matches!(
+        code,
+        Code::InvalidReplicationFactor
+            | Code::InvalidPartitions
+            | Code::InvalidConfig
+            | Code::InvalidRequest
+            | Code::PolicyViolation
+    )
 }

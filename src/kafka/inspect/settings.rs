@@ -101,9 +101,11 @@ impl TopicSettings {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct BrokerSettings {
     pub(crate) auto_create_topics: Option<bool>,
+    pub(crate) default_replication_factor: Option<i32>,
     pub(crate) log_retention_ms: Option<u128>,
     /// The default of a topic's `max.message.bytes`.
     pub(crate) message_max_bytes: Option<usize>,
+    pub(crate) min_insync_replicas: Option<i32>,
     pub(crate) socket_request_max_bytes: Option<usize>,
     pub(crate) transaction_max_timeout_ms: Option<u128>,
 }
@@ -155,8 +157,10 @@ impl Inspector {
         let entries = found.await?.into_values().next().unwrap_or_default();
         Ok(BrokerSettings {
             auto_create_topics: value(&entries, "auto.create.topics.enable"),
+            default_replication_factor: value(&entries, "default.replication.factor"),
             log_retention_ms: value(&entries, "log.retention.ms"),
             message_max_bytes: value(&entries, "message.max.bytes"),
+            min_insync_replicas: value(&entries, "min.insync.replicas"),
             socket_request_max_bytes: value(&entries, "socket.request.max.bytes"),
             transaction_max_timeout_ms: value(&entries, "transaction.max.timeout.ms"),
         })

@@ -352,7 +352,7 @@ fn topic_locations(
             let plan = StorageTopic {
                 name: own.clone(),
                 partitions: topic.map_or(-1, |topic| topic.partitions),
-                replication_factor: topic.map_or(-1, |topic| topic.replication_factor),
+                replication_factor: topic.and_then(|topic| topic.replication_factor),
                 settings: topic.map_or_else(BTreeMap::new, |topic| topic.settings.clone()),
             };
             let primary = TopicLocation {

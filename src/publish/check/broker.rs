@@ -30,13 +30,14 @@ pub(crate) async fn topic_creation_warning(connector: &SourceConnector) -> Optio
         return Some(rejection.ok()??.diagnostic());
     }
     (!settings(connector).await?.auto_create_topics?).then(|| {
-        Diagnostic::new("the broker has auto.create.topics.enable=false, so a missing topic blocks delivery")
-            .step(Step::setting(
-                "Unless you create the topics yourself, let walpost create them with the broker's defaults",
-                "topic.creation.default.partitions",
-                "-1",
-            ))
-            .step(Step::setting("", "topic.creation.default.replication.factor", "-1"))
+        Diagnostic::new(
+            "the broker has auto.create.topics.enable=false, so a missing topic blocks delivery",
+        )
+        .step(Step::setting(
+            "Unless you create the topics yourself, let walpost create them",
+            "topic.creation.default.partitions",
+            "-1",
+        ))
     })
 }
 
@@ -76,7 +77,7 @@ pub(crate) async fn check_creation_allowed(
             let plan = TopicSpec {
                 topic,
                 partitions: 1,
-                replication_factor: -1,
+                replication_factor: Some(-1),
                 settings: &settings,
             };
             let validated = admin.create(&plan, Creation::ValidateOnly).await;

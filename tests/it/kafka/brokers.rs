@@ -58,3 +58,28 @@ fn a_lost_leader_costs_nothing_and_too_few_replicas_are_waited_for() {
         walpost.get("/health/ready").status == 200
     });
 }
+
+#[test]
+fn a_topic_without_a_factor_gets_three_replicas_whatever_the_brokers_default() {
+    let kafka = Kafka::start(&Options {
+        nodes: 3,
+        replicas: Some(1),
+        ..Options::default()
+    });
+    let mut scene = Scene::on("replicas", Postgres::shared(), kafka);
+    let worker = scene.worker().without("offset.storage.replication.factor");
+    let connector = scene
+        .connector()
+        .set("topic.creation.default.partitions", "1")
+        .set("topic.creation.groups", "single")
+        .set("topic.creation.single.include", ".*loan")
+        .set("topic.creation.single.replication.factor", "-1");
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    walpost.wait_streaming();
+    scene.events("order", "k", 1, 1);
+    scene.events("loan", "k", 1, 1);
+    scene.kafka.wait_replication(&scene.offset_topic(), 3, "2");
+    scene.kafka.wait_replication(&scene.topic("order"), 3, "2");
+    scene.kafka.wait_replication(&scene.topic("loan"), 1, "1");
+    walpost.stop();
+}

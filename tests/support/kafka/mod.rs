@@ -430,6 +430,27 @@ impl Kafka {
         });
     }
 
+    /// Waits until partition 0 of `topic` has this many replicas, and the topic this `min.insync.replicas`.
+    pub(crate) fn wait_replication(&self, topic: &str, replicas: usize, min_in_sync: &str) {
+        let what = format!("{topic} has {replicas} replicas and a minimum of {min_in_sync}");
+        wait::until(&what, wait::SOON, || {
+            let Some(metadata) = self.metadata() else {
+                return false;
+            };
+            let has_replicas = metadata
+                .topics()
+                .iter()
+                .filter(|found| found.name() == topic)
+                .filter_map(|found| found.partitions().first())
+                .any(|partition| partition.replicas().len() == replicas);
+            let has_minimum = self.config_matches(topic, &AdminOptions::new(), |config| {
+                let entry = config.get("min.insync.replicas");
+                entry.and_then(|entry| entry.value.as_deref()) == Some(min_in_sync)
+            });
+            has_replicas && has_minimum.unwrap_or(false)
+        });
+    }
+
     /// Whether a broker's view of the topic's configuration satisfies `matches`.
     fn config_matches(
         &self,
