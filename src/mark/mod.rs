@@ -16,6 +16,7 @@ mod insert_guard;
 mod oldest_unsent;
 mod open_writers;
 mod queue;
+mod row_security;
 mod session;
 mod sweep;
 mod tables;
@@ -39,7 +40,9 @@ pub(crate) use ids::Ids;
 pub(crate) use queue::{MAX_BYTES, MarkQueue};
 pub(crate) use session::check;
 pub(crate) use sweep::mark_published;
-pub(crate) use tables::{checked_tables, find_table_without_unique_ids};
+pub(crate) use tables::{
+    checked_tables, find_table_without_unique_ids, verify_tables, verify_unique_index,
+};
 
 /// What the marking thread needs of its connector.
 pub(crate) struct MarkerOptions {

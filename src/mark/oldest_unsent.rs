@@ -77,7 +77,12 @@ async fn measure_in_session(
     for table in &tables {
         table.check(&connector.database.user, &connector.recovery)?;
     }
-    let settings = format!("{SETTINGS}; {}", LockTimeout::Long.for_session());
+    // With `off`, a policy that is created later is an error, instead of an age of 0.
+    let has_policies = tables.iter().any(|table| table.state.row_security);
+    let settings = format!(
+        "{SETTINGS}; SET row_security = {has_policies}; {}",
+        LockTimeout::Long.for_session()
+    );
     session.run(ATTEMPT, &settings).await?;
     let opened = Instant::now();
     while opened.elapsed() < SESSION_LIFETIME {

@@ -5,17 +5,18 @@
 //! timeout and bisection isolate them instead. A row count does not prove that rows are marked, so
 //! the unsent condition is evaluated again if the count is unexpected, and periodically.
 //!
-//! Where Postgres allows two rows with one id, the session looks for such rows before each batch, and
-//! leaves the batch unsent if it finds any. That check misses a row that is committed during the batch and,
-//! if the outbox is a single partition, the rows of other partitions.
+//! A unique index does not cover other partitions, children or tables. The session looks there for rows with the
+//! same id before each batch, and leaves the batch unsent if it finds any. That check misses a row that is
+//! committed during the batch and, if the outbox is a single partition, the rows of other partitions.
 
 use std::time::{Duration, Instant};
 
 use super::Ids;
 use super::insert_guard::InsertGuard;
+use super::row_security::verify_policies;
 use super::tables::{
-    checked_tables, find_partition_key_in, find_table_without_unique_ids, may_share_ids,
-    verify_distinct_ids, verify_locked_by_statement,
+    checked_tables, find_partition_key_in, may_share_ids, verify_distinct_ids,
+    verify_locked_by_statement, verify_unique_indexes,
 };
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
@@ -27,7 +28,7 @@ use crate::source::{ComparedTable, Server};
 const ATTEMPT: &str = "run mark.sent.statement";
 
 pub(super) const LEFT_UNSENT: &str = "rows still meet mark.unsent.condition after mark.sent.statement ran for \
-    them; check both properties, the table's row-level security and its triggers";
+    them; check both properties and the table's triggers";
 
 /// A plan that was cached for an empty table would stay a sequential scan, and an outbox's statistics
 /// are often stale. A `timestamp` marker needs the time zone in which the application writes.
@@ -54,6 +55,8 @@ pub(super) struct MarkSession {
     tables: Vec<ComparedTable>,
     /// No index rules out that two rows have the same id.
     may_share_ids: bool,
+    /// The statement's SQL if policies apply to it. They allowed everything when the session was opened.
+    under_policies: Option<String>,
     pub(super) server_start_ms: i64,
     pub(super) opened: Instant,
     snapshot: Option<(Instant, XidSnapshot)>,
@@ -85,12 +88,6 @@ pub(crate) async fn check(
              another published partition stays unsent; see docs/marking.md#partitioned-tables"
         )));
     }
-    if let Some(table) = find_table_without_unique_ids(tables) {
-        return Ok(Outcome::warning(format!(
-            "no unique index of table {table} has only the id column; marking fails if rows \
-             share an id, and may be slow"
-        )));
-    }
     Ok(match connector.recovery.unsent_condition {
         Some(_) => Outcome::Passed("mark.sent.statement and mark.unsent.condition work".to_owned()),
         None => Outcome::warning(
@@ -115,14 +112,13 @@ impl MarkSession {
         let mut wait = LockWait::new(Some(TABLE_LOCK_WAIT));
         let tables = checked_tables(&session, connector, &wait).await?;
         verify_distinct_ids(&tables)?;
+        let has_policies = verify_policies(&session, &tables, &statement.sql).await?;
+        verify_unique_indexes(&session, &tables).await?;
         let guard = InsertGuard::new(&session, &tables).await?;
         let may_share_ids = may_share_ids(&tables);
-        if connector.recovery.unsent_condition.is_none() {
-            // Nothing else would show that a policy hides rows from the statement.
-            session
-                .run("configure the session", "SET row_security = off")
-                .await?;
-        }
+        let row_security = format!("SET row_security = {has_policies}");
+        session.run("configure the session", &row_security).await?;
+        let under_policies = has_policies.then(|| statement.sql.clone());
         let statement = loop {
             match prepare_and_try(&session, statement, &tables).await {
                 Ok(prepared) => break prepared,
@@ -140,6 +136,7 @@ impl MarkSession {
             guard,
             tables,
             may_share_ids,
+            under_policies,
             opened: Instant::now(),
             snapshot: None,
             verified: None,
@@ -194,6 +191,10 @@ impl MarkSession {
             return Ok(false);
         }
         self.verified = None;
+        // A narrower policy would hide the rows from the count below too.
+        if let Some(statement) = &self.under_policies {
+            verify_policies(&self.session, &self.tables, statement).await?;
+        }
         for table in &self.tables {
             match table.count_unsent(&self.session, &ids.to_array()).await {
                 Ok(0) => {}

@@ -1,10 +1,12 @@
 //! What marking requires of the outbox tables.
 
+use super::row_security::verify_policies;
+use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::config::{SourceConnector, mentions};
-use crate::postgres::{LockWait, Session};
+use crate::postgres::{LockWait, Session, identifier};
 use crate::source::ComparedTable;
-use crate::source::catalog::{self, oid_array};
+use crate::source::catalog::{self, Table, oid_array};
 use crate::verify::outbox::outbox_tables;
 
 /// The outbox tables, if the unsent condition is valid for each.
@@ -18,6 +20,103 @@ pub(crate) async fn checked_tables(
         table.verify_unsent_condition(session, wait.clone()).await?;
     }
     Ok(tables)
+}
+
+/// Fails if the connector marks rows, and the catalog shows that it could mark the wrong ones or none.
+pub(crate) async fn verify_tables(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<(), Failure> {
+    let Some(statement) = &connector.recovery.mark_statement else {
+        return Ok(());
+    };
+    let tables = outbox_tables(session, connector).await?;
+    verify_policies(session, &tables, &statement.sql).await?;
+    verify_unique_indexes(session, &tables).await
+}
+
+pub(super) async fn verify_unique_indexes(
+    session: &Session,
+    tables: &[ComparedTable],
+) -> Result<(), Failure> {
+    for table in tables {
+        if let Some(id) = &table.columns.id {
+            verify_unique_index(session, &table.state, id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless the column `id` has a unique index, alone or with the partition key. A partitioned table may
+/// instead have one in each partition.
+pub(crate) async fn verify_unique_index(
+    session: &Session,
+    table: &Table,
+    id: &str,
+) -> Result<(), Failure> {
+    let unindexed: Vec<&Table> = table
+        .leaves()
+        .filter(|leaf| leaf.unique_width(id).is_none())
+        .collect();
+    if table.unique_width(id).is_some() || (table.partitioned && unindexed.is_empty()) {
+        return Ok(());
+    }
+    let column = identifier(id);
+    let concurrently = |table: &Table| {
+        let name = table.qualified();
+        format!("CREATE UNIQUE INDEX CONCURRENTLY ON {name} ({column})")
+    };
+    let steps = if !table.partitioned {
+        vec![Step::sql(
+            "Create the index as the table's owner",
+            concurrently(table),
+        )]
+    } else if has_partition_expression(session, table).await? {
+        Step::statements(
+            "As the table's owner, create the index in each partition, also in future ones",
+            unindexed.into_iter().map(concurrently),
+        )
+    } else {
+        let mut columns = vec![column.clone()];
+        for name in table
+            .partition_columns()
+            .into_iter()
+            .chain(&table.ancestor_keys)
+        {
+            if name != id {
+                columns.push(identifier(name));
+            }
+        }
+        vec![Step::sql(
+            "Create the index as the table's owner, which blocks writes until it is built",
+            format!(
+                "CREATE UNIQUE INDEX ON {} ({})",
+                table.qualified(),
+                columns.join(", ")
+            ),
+        )]
+    };
+    Err(Failure::config(format!(
+        "table {} has no unique index on {id}, so marking could mark an undelivered row as sent",
+        table.label()
+    ))
+    .detail(
+        "If its values repeat, choose a unique column as the event id instead: with --id-column for \
+         init, or in table.field.event.id and mark.sent.statement.",
+    )
+    .steps(steps))
+}
+
+/// Postgres allows no unique index on a table that is partitioned by an expression at any level.
+async fn has_partition_expression(session: &Session, table: &Table) -> Result<bool, Failure> {
+    let sql = format!(
+        "SELECT FROM pg_partitioned_table WHERE partexprs IS NOT NULL AND partrelid = ANY ({})",
+        oid_array(table.with_partitions().map(|part| part.oid))
+    );
+    let rows = session
+        .rows("read the outbox's partition key", &sql)
+        .await?;
+    Ok(!rows.is_empty())
 }
 
 /// Fails if the id of a delivered row could be that of an undelivered one in another table.

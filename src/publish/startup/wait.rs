@@ -61,6 +61,10 @@ pub(super) async fn for_tables(
             break checked?;
         }
     };
+    // After a reconnect, events keep flowing, and marking reports the problem.
+    if !learned.has_streamed {
+        Box::pin(crate::mark::verify_tables(&session, &context.connector)).await?;
+    }
     learned.dropped_tables = table_wait::DroppedTables::find(context, &preflight);
     Ok(Opened {
         session,

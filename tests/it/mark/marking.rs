@@ -417,6 +417,46 @@ fn events_flow_while_the_statement_fails_and_rows_beyond_the_queue_are_marked_la
 }
 
 #[test]
+fn row_level_security_that_hides_rows_is_reported_and_stops_a_start() {
+    const SECURE: &str = "alter table outbox enable row level security";
+    const HIDDEN: &str = "row-level security may keep role";
+    let everything = format!("{SECURE}; create policy every on outbox using (true)");
+    let reading = format!("{SECURE}; create policy shown on outbox for select using (true)");
+    for (at_start, later) in [
+        ("", reading.as_str()),
+        (
+            everything.as_str(),
+            "alter policy every on outbox using (version < 2)",
+        ),
+    ] {
+        let mut outbox = marked();
+        let (role, password) = (outbox.scene.name.clone(), postgres::PASSWORD);
+        outbox.scene.sql(&format!(
+            "create role {role} login replication password '{password}';
+             grant select, update on outbox to {role};
+             create publication {role} for table outbox; {at_start}"
+        ));
+        outbox = outbox.set("database.user", &role);
+        let mut walpost = outbox.start();
+        outbox.insert([1]);
+        wait_unsent(&mut outbox, &[]);
+        outbox.scene.sql(later);
+        outbox.insert([2]);
+        outbox.catch_up();
+        wait_error(&mut walpost, "row-level security");
+        walpost.stop();
+
+        outbox.spawn().expect_exit(2, &[HIDDEN, "BYPASSRLS"]);
+        let refused = outbox.run(&["check"]).expect(2).says(&[HIDDEN]);
+        outbox.scene.sql(&refused.scripts(": marking: ")[0]);
+        let mut walpost = outbox.start();
+        wait_unsent(&mut outbox, &[]);
+        walpost.stop();
+        outbox.assert_exactly(1..=2);
+    }
+}
+
+#[test]
 fn a_statement_that_leaves_its_rows_unsent_is_reported() {
     let statement = "UPDATE outbox SET marks = marks + 1 WHERE id = ANY (:ids)";
     let mut outbox = marked().set("mark.sent.statement", statement);
@@ -642,12 +682,13 @@ fn a_table_that_is_partitioned_by_its_marker_needs_the_partition_of_unsent_rows(
          create table waiting partition of outbox for values in (true);
          create table sent partition of outbox for values in (false);",
     );
+    let refused = outbox.run(&["check"]).expect(2);
+    for statement in refused.scripts(": marking: ")[0].split_terminator(';') {
+        outbox.scene.sql(statement);
+    }
     let warning = "table public.outbox is partitioned by sent_at";
     outbox.run(&["check"]).expect(0).warns(&[warning]);
     let mut outbox = outbox.set("table.include.list", "public.waiting");
-    outbox
-        .run(&["check"])
-        .says(&["no unique index of table public.waiting"]);
     outbox.scene.sql("alter table waiting add primary key (id)");
     outbox.deliver(1..=3);
     outbox.deliver(4..=4);
@@ -736,12 +777,11 @@ fn an_id_of_several_rows_marks_none_of_them() {
             outbox.insert([1]);
             let index = "create unique index concurrently on outbox (id)";
             outbox.scene.client().batch_execute(index).unwrap_err();
+            outbox.spawn().expect_exit(2, &["no unique index on id"]);
+            assert_eq!(outbox.scene.confirmed(), None);
+            continue;
         }
-        let checked = outbox.run(&["check"]).expect(0);
-        assert_eq!(
-            checked.stdout.contains("no unique index"),
-            other == "outbox"
-        );
+        outbox.run(&["check"]).expect(0);
         let mut walpost = outbox.start();
         outbox.insert([2]);
         wait_error(&mut walpost, "several outbox rows have the same id");
@@ -769,7 +809,7 @@ fn marking_needs_the_statistics_that_reveal_an_insert() {
 #[test]
 fn marking_that_updates_the_primary_key_publishes_nothing() {
     let mut outbox = marked();
-    let key = "alter table outbox drop constraint outbox_pkey, add primary key (id, marks)";
+    let key = "alter table outbox drop constraint outbox_pkey, add primary key (id, marks), add unique (id)";
     outbox.scene.sql(key);
     let mut walpost = start(&outbox);
     outbox.insert(1..=3);

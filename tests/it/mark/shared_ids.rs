@@ -10,7 +10,7 @@ fn a_rejected_row_is_not_marked_with_a_delivered_one_that_has_its_id() {
     let partitioned = "partition by hash (aggregatetype);
         create table part partition of outbox for values with (modulus 1, remainder 0)";
     let child = "create table child (primary key (id)) inherits (outbox)";
-    for (rest, second, warns) in [
+    for (rest, second, lacks_index) in [
         (
             ", primary key (id, aggregatetype))".to_owned(),
             "outbox",
@@ -42,8 +42,16 @@ fn a_rejected_row_is_not_marked_with_a_delivered_one_that_has_its_id() {
             "alter table outbox drop seq, add sent_at timestamptz; alter table outbox rename to template;
              {PLAIN}{rest}"
         ));
-        let checked = outbox.run(&["check"]).expect(0);
-        assert_eq!(checked.stdout.contains("no unique index"), warns, "{rest}");
+        if lacks_index {
+            let refused = outbox
+                .run(&["check"])
+                .expect(2)
+                .says(&["no unique index on id"]);
+            outbox.scene.sql(&refused.scripts(": marking: ")[0]);
+            outbox.run(&["check"]).expect(0);
+            continue;
+        }
+        outbox.run(&["check"]).expect(0);
         let mut walpost = outbox.start();
         let row = |table, topic| {
             format!(

@@ -200,6 +200,12 @@ pub(in crate::publish) async fn table_problem(
     let mut problems = found.map_err(combine_failures)?;
     let findings = TableFindings::read(Catalog::new(session), connector).await?;
     problems.extend(findings.incomplete_keys.into_iter().map(Diagnostic::from));
+    if problems.is_empty() {
+        match Box::pin(crate::mark::verify_tables(session, connector)).await {
+            Err(failure) if failure.class() == Class::Config => problems.push(failure.diagnostic()),
+            verified => verified?,
+        }
+    }
     Ok(merge_problems(problems))
 }
 

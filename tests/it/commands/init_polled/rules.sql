@@ -35,9 +35,9 @@ insert into outbox (pending) values (null), (true);
 -- options: --sent-column publish
 create table outbox (id serial primary key, topic text, payload text, publish bool not null default true);
 
--- case: a number as a flag, in a table without a unique id
--- says: sent is_sent = 1 | unsent is_sent = 0 | id has no unique index
-create table outbox (id serial, topic text, payload text, is_sent int2 not null default 0);
+-- case: a number as a flag
+-- says: sent is_sent = 1 | unsent is_sent = 0
+create table outbox (id serial primary key, topic text, payload text, is_sent int2 not null default 0);
 
 -- case: a CHECK constraint with rows in flight and failed rows
 -- says: unsent status IN ('PENDING', 'PROCESSING') (2 now) | sent status = 'SENT', processed_at = now() | PROCESSING (1 row) counts as unsent | FAILED (1 row) does not count
@@ -98,9 +98,9 @@ insert into outbox (sent_at) values (extract(epoch from now()) * 1000);
 -- case: a time that is no marker, and columns with other names
 -- asks: --id-column | --payload-column | --delete-sent
 -- with: --id-column nr --payload-column blob --key-column order_id --delete-sent
--- says: sent deleted | unsent every row | order published_at, nr, ctid | nr has no unique index of its own
+-- says: sent deleted | unsent every row | order published_at, nr, ctid
 -- rejects: --sent-column published_at | is not NULL in a new row
-create table outbox (nr int, topic text, order_id uuid, blob bytea,
+create table outbox (nr int unique, topic text, order_id uuid, blob bytea,
     published_at timestamptz not null default now(), unique (topic, nr));
 
 -- case: a column that may be the key; no order
@@ -309,12 +309,12 @@ insert into outbox (status) values ('NEW'), ('RETRY');
 
 -- case: a sequence as the second column of the primary key
 -- options: --key-column tenant_id
--- says: no index starts with id | id has no unique index of its own
+-- fails: has no unique index on id | CREATE UNIQUE INDEX CONCURRENTLY
 create table outbox (tenant_id int, id serial, topic text, payload text, sent bool, primary key (tenant_id, id));
 
 -- case: ids that are counted per tenant
 -- options: --key-column tenant_id
--- says: id has no unique index of its own
+-- fails: has no unique index on id | --id-column
 create table outbox (tenant_id int, id int, topic text, payload text, sent bool, primary key (tenant_id, id));
 create index on outbox (id);
 

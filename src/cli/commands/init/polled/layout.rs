@@ -11,8 +11,10 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::shell::option;
 use crate::dry_run::relay::RelayRows;
+use crate::mark::verify_unique_index;
 use crate::postgres::{Session, table_rows};
 use crate::records::is_topic;
+use crate::source::Catalog;
 
 const PAYLOAD_OPTIONS: &str = "--payload-column, or --computed 'json.value=TEMPLATE' if the relay \
     builds the value from several columns";
@@ -81,6 +83,11 @@ impl<'t> Layout<'t> {
                 table.label(),
                 column.name
             )).detail("Write the connector file yourself.").see("docs/marking.md#partitioned-tables"));
+        }
+        if !matches!(marker, Marker::None)
+            && let Some(described) = Catalog::new(session).table_named(&table.label()).await?
+        {
+            verify_unique_index(session, &described, &id.name).await?;
         }
         let mut placed = Vec::new();
         for header in &options.header {
@@ -239,12 +246,6 @@ impl<'t> Layout<'t> {
                 "With snapshot.mode=no_data, walpost publishes only new rows, and loses rows unless the relay \
                  overlaps with it.",
             );
-        }
-        if !self.id.identifies_row {
-            questions.warn(format!(
-                "{id} has no unique index of its own, and marking fails if rows share an {id}; create \
-                 one, or give --id-column"
-            ));
         }
         if !self.id.indexed {
             questions.warn(format!(
