@@ -466,8 +466,8 @@ pub(crate) enum Dlq {
     },
     /// Replay dead-letter records in order, using the current configuration.
     ///
-    /// A blocked key is released once it has no pending records. In a sink with neither
-    /// errors.deadletterqueue.order=aggregate nor apply.versions, a replay can overwrite newer state.
+    /// A blocked key is released once it has no pending records. With
+    /// errors.deadletterqueue.order=none, a replay can overwrite newer state.
     #[command(after_help = help::with_example("walpost dlq replay orders.json --key 4711", help::DLQ_CODES))]
     Replay {
         #[command(flatten)]

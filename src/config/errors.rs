@@ -36,19 +36,17 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> ErrorPolicy 
 fn dead_letters(settings: &Settings, findings: &mut Findings) -> Option<DeadLetters> {
     const TOPIC: &str = "errors.deadletterqueue.topic.name";
     const FACTOR: &str = "errors.deadletterqueue.topic.replication.factor";
+    const ORDER: &str = "errors.deadletterqueue.order";
     if !is_sink(settings) && ChangeEvents::is_enabled(settings) {
         return None;
     }
     let framework = settings.view("", &FRAMEWORK);
     let own = settings.view("", &OWN);
-    let by_aggregate = own.choice("errors.deadletterqueue.order") == "aggregate";
+    let by_aggregate = own.choice(ORDER) == "aggregate";
+    let is_order_default = own.configured(ORDER).is_none();
     let Some(topic) = framework.optional(TOPIC) else {
-        if by_aggregate {
-            findings.problem(
-                settings.origin(),
-                "errors.deadletterqueue.order",
-                format!("requires {TOPIC}"),
-            );
+        if by_aggregate && !is_order_default {
+            findings.problem(settings.origin(), ORDER, format!("requires {TOPIC}"));
         }
         return None;
     };
@@ -59,6 +57,7 @@ fn dead_letters(settings: &Settings, findings: &mut Findings) -> Option<DeadLett
             .map(|_| framework.number(FACTOR)),
         context_headers: framework.flag("errors.deadletterqueue.context.headers.enable"),
         by_aggregate,
+        is_order_default,
     };
     if let Err(expected) = value::topic_name(&letters.audit_topic()) {
         findings.problem(

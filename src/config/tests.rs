@@ -689,8 +689,8 @@ fn an_order_of_dead_letters_needs_their_topic() {
         "{refused:?}"
     );
     let topic = ("errors.deadletterqueue.topic.name", "dead");
-    let letters = connector(&[order, topic]).errors.dead_letters.unwrap();
-    assert!(letters.by_aggregate);
+    let letters = connector(&[topic]).errors.dead_letters.unwrap();
+    assert!(letters.by_aggregate && letters.is_order_default);
     assert_eq!(letters.audit_topic(), "dead.audit");
     assert_eq!(letters.replication_factor, None);
     assert!(!refusals(&[("errors.deadletterqueue.topic.name", "no topic")]).is_empty());

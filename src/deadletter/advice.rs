@@ -1,6 +1,9 @@
 //! What an operator does about a dead letter, in a source or a sink.
 
 use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::DeadLetters;
 
 pub(crate) fn replay_step(event_id: &str) -> Step {
     let instruction = "Once the cause is fixed, replay the event";
@@ -16,4 +19,27 @@ pub(crate) fn loss_warning(summary: String) -> Diagnostic {
              retention.ms=-1 on the topic, and restart the connector.",
         )
         .see("docs/dead-letter-queue.md")
+}
+
+/// Whether `failure` is a missing ACL that only the default order needs. Connect's own queue needs just `Write`,
+/// so such a connector runs.
+pub(crate) fn default_order_lacks_acl(topics: &DeadLetters, failure: &Failure) -> bool {
+    topics.is_order_default && failure.code() == LogCode::KafkaAclMissing
+}
+
+/// The warning of a source that runs without the default order, because of `failure`.
+pub(crate) fn unordered_warning(topics: &DeadLetters, failure: &Failure) -> Diagnostic {
+    Diagnostic::new(format!(
+        "later events of a key can overtake its dead-letter record: {failure}"
+    ))
+    .detail(format!(
+        "To keep their order, grant READ and WRITE on the topics {:?} and {:?}, and restart the connector.",
+        topics.topic,
+        topics.audit_topic()
+    ))
+    .step(Step::setting(
+        "If their order does not matter, set this instead",
+        "errors.deadletterqueue.order",
+        "none",
+    ))
 }

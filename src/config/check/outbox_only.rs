@@ -58,7 +58,8 @@ pub(in crate::config) fn reject(settings: &Settings, findings: &mut Findings) {
 
     const ORDER: &str = "errors.deadletterqueue.order";
     let replays = format!("{NO_ID} by which to replay a dead-letter record");
-    reject(ORDER, own.choice(ORDER) == "aggregate", &replays);
+    let orders = own.configured(ORDER).is_some() && own.choice(ORDER) == "aggregate";
+    reject(ORDER, orders, &replays);
     let has_topic = framework.optional(DLQ_TOPIC).is_some();
     // Connect ignores the topic for a source. Without `errors.tolerance=all`, nothing would be written to it.
     let is_leftover = is_debezium(settings) && framework.choice("errors.tolerance") != "all";

@@ -252,10 +252,10 @@ pub(in super::super) static OWN: Family = Family {
         works(
             "errors.deadletterqueue.order",
             Kind::Choice(&["none", "aggregate"]),
-            "none",
+            "aggregate",
             "`aggregate`: after a dead-letter record, later events of its aggregate also go to \
              the dead-letter topic until it is replayed or discarded. `none`: they are \
-             published.",
+             published, so a replay can overwrite newer state.",
         ),
     ],
 };

@@ -92,7 +92,8 @@ mod tests {
             topic: "letters".to_owned(),
             replication_factor: None,
             context_headers: false,
-            by_aggregate: false,
+            by_aggregate: true,
+            is_order_default: true,
         });
         assert_eq!(steps(&with_topic, &poison), ["errors.tolerance=all"]);
     }

@@ -147,7 +147,7 @@ fn presence(sink: &SinkConnector) -> Vec<Need> {
     let blocks = sink
         .errors
         .letters_in_use()
-        .is_some_and(|letters| letters.by_aggregate);
+        .is_some_and(|letters| letters.by_aggregate && !letters.is_order_default);
     let blocks = blocks.then_some("errors.deadletterqueue.order=aggregate cannot keep their order");
     let placed =
         |what: String| format!("Add {what} to the source's table.fields.additional.placement");

@@ -9,7 +9,7 @@ use super::Task;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error, warn};
-use crate::deadletter::{Cause, replay_step};
+use crate::deadletter::{Cause, default_order_lacks_acl, replay_step};
 use crate::sink::apply::inbox;
 use crate::sink::apply::read_model::ReadModel;
 use crate::sink::consume::assignment::Record;
@@ -41,7 +41,15 @@ impl Task {
             };
             if !is_done {
                 let began = Instant::now();
-                reconcile_blocks(db, sink, topics).await?;
+                match reconcile_blocks(db, sink, topics).await {
+                    // The blocks are in the inbox, so new dead letters still keep their keys' order.
+                    Err(failure) if default_order_lacks_acl(topics, &failure) => warn!(
+                        LogCode::KafkaAclMissing,
+                        error = %failure,
+                        "dead-letter records from a time without ordering do not block their keys"
+                    ),
+                    outcome => outcome?,
+                }
                 *last = Some(began);
             }
             Ok(())

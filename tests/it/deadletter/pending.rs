@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::queue::{dlq, listed, ordered, poison, start_with, tolerant, topic};
+use super::queue::{dlq, listed, poison, start_with, tolerant, topic};
 use crate::sink::{self, Writer, expect_effects};
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::numbers;
@@ -61,7 +61,7 @@ fn one_record_is_discarded_and_its_followers_are_replayed_in_order() {
         "alter table outbox drop constraint outbox_pkey,
          alter id set default '00000000-0000-4000-8000-000000000001'",
     );
-    let mut walpost = start_with(&scene.worker_for(true), &ordered(&scene));
+    let mut walpost = start_with(&scene.worker_for(true), &tolerant(&scene));
     poison(&mut scene, "planted-key", 1);
     scene.events("order", "planted-key", 2, 3);
     let list = records(&mut walpost, 3);
@@ -140,7 +140,7 @@ fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
 fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
     let mut scene = Scene::new("pending");
     let name = topic(&scene);
-    let mut walpost = start_with(&scene.worker(), &ordered(&scene)).allowing(&name);
+    let mut walpost = start_with(&scene.worker(), &tolerant(&scene)).allowing(&name);
     poison(&mut scene, "a", 1);
     scene.event("a", 2);
     wait_pending(&mut walpost, 2);
@@ -188,7 +188,8 @@ fn a_sink_counts_its_records_and_settles_them_one_by_one() {
     let connector = sink::sink(&scene, sink::VERSIONED_EFFECT)
         .set("tasks.max", "2")
         .set("errors.tolerance", "all")
-        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
+        .set("errors.deadletterqueue.order", "none");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("goes to the dead");
     wait_pending(&mut walpost, 3);
     scene.sql("alter table effect drop constraint closed");

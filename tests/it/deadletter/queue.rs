@@ -25,10 +25,6 @@ pub(super) fn tolerant(scene: &Scene) -> Connector {
         .set("errors.deadletterqueue.topic.name", &topic(scene))
 }
 
-pub(super) fn ordered(scene: &Scene) -> Connector {
-    tolerant(scene).set("errors.deadletterqueue.order", "aggregate")
-}
-
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
     start_with(&scene.worker(), connector)
 }
@@ -121,7 +117,7 @@ fn poison_between_good_events_goes_to_the_topic_and_the_rest_stays_in_order() {
 #[test]
 fn later_events_of_the_aggregate_follow_across_stops_and_kills() {
     let mut scene = Scene::new("letters");
-    let connector = ordered(&scene);
+    let connector = tolerant(&scene);
     let mut walpost = start(&scene, &connector);
     scene.event("a", 1);
     poison(&mut scene, "a", 2);
@@ -203,7 +199,7 @@ pub(super) fn listed(scene: &Scene, connector: &Connector, words: &[&str]) -> Ve
 #[test]
 fn a_replay_beside_the_running_connector_publishes_in_order_and_releases() {
     let mut scene = Scene::new("letters");
-    let connector = ordered(&scene);
+    let connector = tolerant(&scene);
     let mut walpost = start(&scene, &connector);
     scene.event("a", 1);
     poison(&mut scene, "a", 2);
@@ -268,7 +264,7 @@ fn a_replay_beside_the_running_connector_publishes_in_order_and_releases() {
 #[test]
 fn letters_can_be_listed_shown_and_discarded_and_a_discard_releases() {
     let mut scene = Scene::new("letters");
-    let connector = ordered(&scene);
+    let connector = tolerant(&scene);
     let mut walpost = start(&scene, &connector);
     poison(&mut scene, "a", 1);
     // So that the two have not the same time.
@@ -359,7 +355,7 @@ impl Load {
 #[test]
 fn a_record_that_kafka_refuses_goes_to_the_topic_too() {
     let mut scene = Scene::new("letters");
-    let connector = ordered(&scene);
+    let connector = tolerant(&scene);
     let worker = scene.worker();
     let mut walpost = letters_of_a_refusal(&mut scene, &worker, &connector);
     let mut published = numbers(&scene.records("order"));
@@ -386,7 +382,7 @@ fn a_record_that_kafka_refuses_goes_to_the_topic_too() {
 #[test]
 fn with_exactly_once_delivery_a_record_that_kafka_refuses_is_a_letter_once() {
     let mut scene = Scene::new("letters");
-    let connector = ordered(&scene).set("exactly.once.support", "required");
+    let connector = tolerant(&scene).set("exactly.once.support", "required");
     let worker = scene.worker_for(true);
     let mut walpost = letters_of_a_refusal(&mut scene, &worker, &connector);
     assert_eq!(numbers(&scene.records("order")), [1, 3]);
@@ -494,7 +490,7 @@ fn what_the_sink_cannot_send_goes_to_the_topic() {
 #[test]
 fn rows_of_the_snapshot_and_logical_messages_become_letters() {
     let mut scene = Scene::since(14, "letters");
-    let connector = ordered(&scene).set("transforms", "decode,outbox").set(
+    let connector = tolerant(&scene).set("transforms", "decode,outbox").set(
         "transforms.decode.type",
         "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent",
     );
@@ -575,7 +571,7 @@ fn the_time_for_retries_can_be_bounded() {
 #[test]
 fn with_exactly_once_delivery_each_letter_comes_once_in_order_over_a_kill() {
     let mut scene = Scene::new("letters");
-    let connector = ordered(&scene);
+    let connector = tolerant(&scene);
     let worker = scene.worker_for(true);
     let mut walpost = start_with(&worker, &connector);
     scene.event("a", 1);

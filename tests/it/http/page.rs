@@ -277,7 +277,8 @@ pub(super) fn fleet(scene: &mut Scene) -> [Connector; 5] {
     [
         source("orders", "public.outbox")
             .set("errors.tolerance", "all")
-            .set("errors.deadletterqueue.topic.name", &letters),
+            .set("errors.deadletterqueue.topic.name", &letters)
+            .set("errors.deadletterqueue.order", "none"),
         source("billing", "public.invoices"),
         source("parcels", "public.parcel_outbox"),
         view,

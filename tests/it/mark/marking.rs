@@ -165,7 +165,9 @@ fn a_dead_lettered_row_is_marked_when_it_is_replayed_and_a_skipped_one_never() {
 
 #[test]
 fn a_row_that_several_cut_overs_have_dead_lettered_is_replayed_once() {
-    let outbox = marked().set("errors.tolerance", "all");
+    let outbox = marked()
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.order", "none");
     let (topic, dlq) = (outbox.topic(), outbox.scene.topic("dlq"));
     let mut outbox = outbox
         .set("errors.deadletterqueue.topic.name", &dlq)

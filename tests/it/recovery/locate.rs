@@ -45,7 +45,9 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
             "org.apache.kafka.connect.json.JsonConverter",
         );
     let letters = outbox.scene.topic("dead");
-    outbox = outbox.set("errors.deadletterqueue.topic.name", &letters);
+    outbox = outbox
+        .set("errors.deadletterqueue.topic.name", &letters)
+        .set("errors.deadletterqueue.order", "none");
     outbox.deliver(1..=4);
     outbox.lose(7..=7);
     outbox.scene.sql(
@@ -164,6 +166,7 @@ fn each_sink_reports_its_own_state() {
             .set("errors.tolerance", "all")
     };
     let ordered = (named("ordered").set("apply.versions", "delta"))
+        .set("errors.deadletterqueue.order", "none")
         .set(
             "errors.deadletterqueue.topic.name",
             &outbox.scene.topic("dead"),

@@ -217,7 +217,6 @@ fn with_letters() -> Outbox {
     (outbox.scene).sql("alter table outbox alter aggregatetype drop not null");
     (outbox.set("errors.tolerance", "all"))
         .set("errors.deadletterqueue.topic.name", &letters)
-        .set("errors.deadletterqueue.order", "aggregate")
         .set("errors.deadletterqueue.topic.replication.factor", "1")
 }
 

@@ -127,8 +127,7 @@ fn nothing_is_resent_that_the_connector_would_withhold() {
         .set("publication.autocreate.mode", "disabled")
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.name", &letters)
-        .set("errors.deadletterqueue.topic.replication.factor", "1")
-        .set("errors.deadletterqueue.order", "aggregate");
+        .set("errors.deadletterqueue.topic.replication.factor", "1");
     outbox.scene.sql(
         "alter table outbox drop constraint outbox_aggregatetype_check, drop constraint outbox_pkey;
          create publication part for table outbox where (id <> 3) with (publish = 'insert')",

@@ -31,8 +31,7 @@ impl Setup {
             writer: Writer::new(&scene, 1),
             worker: scene.worker(),
             connector: (sink(&scene, EFFECT).set("errors.tolerance", "all"))
-                .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
-                .set(ORDER, "aggregate"),
+                .set("errors.deadletterqueue.topic.name", &scene.topic("dlq")),
             scene,
         }
     }

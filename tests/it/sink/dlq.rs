@@ -16,6 +16,7 @@ fn dead_letters_of_a_sink_are_applied_after_all_or_given_up() {
     writer.flush();
     let connector = sink(&scene, VERSIONED_EFFECT)
         .set("apply.versions", "delta")
+        .set("errors.deadletterqueue.order", "none")
         .set("errors.tolerance", "all")
         .set(
             "errors.deadletterqueue.topic.name",
@@ -76,7 +77,8 @@ fn a_replay_shares_transactions_and_keeps_only_rejected_records() {
     Writer::new(&scene, 1).events(1, 205);
     let connector = sink(&scene, EFFECT)
         .set("errors.tolerance", "all")
-        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
+        .set("errors.deadletterqueue.order", "none");
     let worker = scene.worker();
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing("dead-letter");
     // Each record takes several round trips, so the deadline is on progress.

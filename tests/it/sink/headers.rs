@@ -124,7 +124,8 @@ fn waiting_and_replayed_events_keep_headers_and_value_in_a_released_inbox() {
         .set("apply.versions", "delta")
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.context.headers.enable", "true")
-        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
+        .set("errors.deadletterqueue.order", "none");
     send(&writer, &[2, 1, 4, 5, 6], "first");
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing("dead-letter");
     wait_count(&mut scene, WAITING, 3);

@@ -292,7 +292,8 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
     let (writer, worker) = (Writer::new(&scene, 1), scene.worker());
     let old = (sink(&scene, EFFECT).set("consumer.override.group.id", &scene.name))
         .set("errors.tolerance", "all")
-        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
+        .set("errors.deadletterqueue.order", "none");
     let new = old.clone().named(&format!("{}-new", scene.name));
     let adopt = |from: &str| run_files(&["offsets", "adopt", "--from", from], &worker, &[&new]);
     writer.events(0, 10);

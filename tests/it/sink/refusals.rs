@@ -82,7 +82,8 @@ fn refused_events_become_dead_letters_and_the_others_take_effect() {
     scene.sql(RULES);
     let writer = Writer::new(&scene, 1);
     let bad = write_mixed(&writer);
-    let connector = tolerant(sink(&scene, STRICT), &scene);
+    let connector =
+        tolerant(sink(&scene, STRICT), &scene).set("errors.deadletterqueue.order", "none");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("dead-letter topic");
     expect_effects(&mut scene, 50);
     let read = || consumer::read(&scene.kafka.bootstrap(), &[&letters(&scene)]);

@@ -216,7 +216,8 @@ fn a_replay_that_a_restore_has_lost_is_pending_again() {
     scene.sql("alter table effect add constraint closed check (event_id <> 'E2')");
     Writer::new(&scene, 1).events(1, 3);
     let connector = (sink(&scene, EFFECT).set("errors.tolerance", "all"))
-        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
+        .set("errors.deadletterqueue.order", "none");
     let mut walpost = start(&scene, &connector).allowing("dead-letter");
     expect_effects(&mut scene, 2);
     walpost.stop();

@@ -76,7 +76,8 @@ fn a_refused_event_that_had_waited_is_a_dead_letter_by_itself() {
     let connector = sink(&scene, VERSIONED_EFFECT)
         .set("apply.versions", "delta")
         .set("errors.tolerance", "all")
-        .set("errors.deadletterqueue.topic.name", &letters);
+        .set("errors.deadletterqueue.topic.name", &letters)
+        .set("errors.deadletterqueue.order", "none");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("dead-letter topic");
     expect(&mut scene, "A", &[1]);
     let found = consumer::read(&scene.kafka.bootstrap(), &[&letters]);

@@ -90,7 +90,9 @@ pub(super) fn other_source(scene: &Scene, store: &str) -> Connector {
 }
 
 pub(super) fn sink(scene: &Scene) -> Connector {
-    with_dlq(crate::sink::sink(scene, VERSIONED_EFFECT)).set("apply.versions", "delta")
+    with_dlq(crate::sink::sink(scene, VERSIONED_EFFECT))
+        .set("apply.versions", "delta")
+        .set("errors.deadletterqueue.order", "none")
 }
 
 pub(super) fn sink_group(scene: &Scene) -> Group {

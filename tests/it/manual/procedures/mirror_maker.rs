@@ -121,7 +121,6 @@ fn with_dead_letters(connector: Connector) -> Connector {
     connector
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.name", &topic)
-        .set("errors.deadletterqueue.order", "aggregate")
 }
 
 fn start_view(outbox: &Outbox, view: &Connector) -> Walpost {

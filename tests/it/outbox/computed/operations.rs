@@ -85,7 +85,6 @@ fn a_poison_value_blocks_its_computed_key_and_stays_unsent_until_its_replay() {
     let mut outbox = outbox
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.name", &letters)
-        .set("errors.deadletterqueue.order", "aggregate")
         .set(
             "mark.sent.statement",
             "UPDATE outbox SET sent = true WHERE id = ANY (:ids)",
