@@ -77,7 +77,7 @@ pub(crate) use split::TablesReceipt;
 #[cfg(feature = "fuzzing")]
 pub(crate) use split::check_tables_record;
 use state::OffsetState;
-pub(crate) use table_wait::TableWait;
+pub(crate) use table_wait::{EarlySlot, TableWait};
 use value::Metadata;
 pub(crate) use value::Offset;
 pub(crate) use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};

@@ -21,6 +21,18 @@ pub(crate) struct TableWait {
     /// The lists matched a table already. The connector then does not wait, and only newer tables get a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) had_tables: bool,
+    /// Set if the connector has created its slot during the wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) early_slot: Option<EarlySlot>,
+}
+
+/// A moment at which no table matched the lists. A slot that has not passed it has every row of a newer table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EarlySlot {
+    /// 0 until the slot exists.
+    pub(crate) lsn: u64,
+    /// The highest OID of any table at that moment.
+    pub(crate) newest_oid: u32,
 }
 
 impl TableWait {
@@ -54,15 +66,36 @@ impl OffsetStore {
                     return Ok(Some(earlier));
                 }
                 wait.newest_oid = earlier.newest_oid;
+                wait.early_slot = earlier.early_slot;
             }
         }
+        self.write_table_wait(wait.clone()).await?;
+        Ok(Some(wait))
+    }
+
+    /// Adds `early_slot` to the stored wait. Returns `false` if the connector has an offset instead. The caller
+    /// must hold the slot's setup lock.
+    pub(crate) async fn set_early_slot(&self, early_slot: EarlySlot) -> Result<bool, Failure> {
+        let own = self.read_own_partition().await?;
+        let Some(mut wait) = own
+            .filter(|own| own.members.is_only_table_wait())
+            .and_then(|own| own.table_wait())
+        else {
+            return Ok(false);
+        };
+        wait.early_slot = Some(early_slot);
+        self.write_table_wait(wait).await?;
+        Ok(true)
+    }
+
+    async fn write_table_wait(&self, wait: TableWait) -> Result<(), Failure> {
         // Debezium reads this as an unfinished snapshot.
         let draft = codec::encode_unfinished_snapshot(Metadata {
-            table_wait: Some(wait.clone()),
+            table_wait: Some(wait),
             ..Metadata::default()
         });
         self.backend.write(Some(draft)).await?;
-        Ok(Some(wait))
+        Ok(())
     }
 
     pub(crate) async fn read_table_wait(&self) -> Result<Option<TableWait>, Failure> {
@@ -89,6 +122,7 @@ mod tests {
             lists: [vec![], vec![], vec![table.to_owned()], vec![]],
             newest_oid: 100,
             had_tables: false,
+            early_slot: None,
         }
     }
 

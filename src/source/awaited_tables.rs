@@ -1,15 +1,16 @@
 //! The queries of a first start that waits for its table (`table.wait.enabled`).
 //!
-//! Rows that are deleted before the slot exists are lost. The connector warns if the table was in use by
-//! then, and asks for attention if it also finds deletes.
+//! Rows that are deleted before the slot and the publication cover their table are lost. If the table came
+//! first, the connector warns if it was in use by then, and asks for attention if it also finds deletes.
 
 use super::ReplicationSlot;
 use super::catalog::{Catalog, Selection, Table, oid_array, with_descendants};
-use super::change_events::publication::selects_every_table;
+use super::change_events::publication::{replaces_all_tables, selects_every_table};
 use super::publication::may_be_empty;
 use crate::common::error::Failure;
-use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::TableWait;
+use crate::common::lsn::Lsn;
+use crate::config::{Autocreate, SnapshotMode, SourceConnector};
+use crate::offset::{EarlySlot, TableWait};
 use crate::postgres::{LockTimeout, ServerIdentity, Session, is_refusal};
 
 /// The wait to store if the connector needs a table, and none matches its lists.
@@ -62,6 +63,71 @@ pub(crate) async fn has_waited_for_tables(
     Ok(stored.is_for(&now, &selected))
 }
 
+/// Whether the publication exists, and may have the awaited table before the connector sees that. A table that the
+/// connector adds itself is published too late for a slot to help.
+pub(crate) async fn may_publish_new_table(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<bool, Failure> {
+    let settings = &connector.publication;
+    if settings.autocreate == Autocreate::Filtered {
+        return Ok(false);
+    }
+    let publication = Catalog::new(session).publication(&settings.name).await?;
+    Ok(publication.is_some_and(|publication| !replaces_all_tables(&publication)))
+}
+
+/// The current WAL position, if no table matches the lists, and none is being created.
+pub(crate) async fn position_before_tables(
+    session: &Session,
+    connector: &SourceConnector,
+    server: &ServerIdentity,
+) -> Result<Option<EarlySlot>, Failure> {
+    const ATTEMPT: &str = "read the WAL position before the table";
+    let sql = "SELECT (pg_current_wal_lsn() - '0/0')::bigint";
+    let lsn: u64 = session.number(ATTEMPT, sql).await?;
+    // A commit can precede that position, but stay invisible while it waits for a synchronous standby.
+    let sql = "SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
+               WHERE datname = current_database() AND mode = 'AccessExclusiveLock' AND locktype = 'relation' \
+               AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = l.relation) LIMIT 1";
+    if !session.rows(ATTEMPT, sql).await?.is_empty() {
+        return Ok(None);
+    }
+    let (now, selected) = read_state(session, connector, server).await?;
+    Ok(selected.is_empty().then_some(EarlySlot {
+        lsn,
+        newest_oid: now.newest_oid,
+    }))
+}
+
+/// Whether the slot, which is `confirmed` up to that LSN, has every row that was ever inserted into the selected tables.
+pub(crate) async fn early_slot_has_all_rows(
+    session: &Session,
+    connector: &SourceConnector,
+    early_slot: EarlySlot,
+    confirmed: Lsn,
+) -> Result<bool, Failure> {
+    if confirmed.as_u64() > early_slot.lsn {
+        return Ok(false);
+    }
+    let catalog = Catalog::new(session);
+    let Some(publication) = catalog.publication(&connector.publication.name).await? else {
+        return Ok(false);
+    };
+    let tables = catalog.selected_tables(&connector.tables).await?;
+    let late_tables = catalog.late_tables(connector).await?;
+    let are_published = tables
+        .iter()
+        .all(|table| publication.sender(table).is_some());
+    let are_new = tables.iter().flat_map(Table::with_partitions).all(|table| {
+        table.oid > early_slot.newest_oid
+            && !late_tables
+                .iter()
+                .any(|late| late.recent && late.oid == table.oid)
+    });
+    Ok(are_published && are_new)
+}
+
 /// The state of the database, and the OIDs of the selected tables.
 async fn read_state(
     session: &Session,
@@ -83,6 +149,7 @@ async fn read_state(
         lists: lists.map(|list| list.iter().map(|it| it.as_str().to_owned()).collect()),
         newest_oid: tables.iter().map(|table| table.oid).max().unwrap_or(0),
         had_tables: !selected.is_empty(),
+        early_slot: None,
     };
     Ok((state, selected))
 }

@@ -35,7 +35,8 @@ pub(crate) mod tables;
 mod tests;
 
 pub(crate) use awaited_tables::{
-    TableWrites, find_table_wait, has_waited_for_tables, state_at_registration,
+    TableWrites, early_slot_has_all_rows, find_table_wait, has_waited_for_tables,
+    may_publish_new_table, position_before_tables, state_at_registration,
 };
 pub(crate) use catalog::{Catalog, CatalogListing, LateTable};
 pub(crate) use change_events::{
@@ -64,6 +65,9 @@ pub(crate) use publication::coverage::merge_problems;
 pub(crate) use publication::draft::{TABLES_PER_TRANSACTION, create_in_batches};
 pub(crate) use publication::prepare_publication;
 pub(crate) use publication::probe::{ProbedSlot, slot_lacks_publication};
+pub(crate) use publication::provisional::{
+    create_provisional_publication, release_provisional_publication,
+};
 pub(crate) use publication::replica_identity::{
     full_identity_conflict, instead_of_full_identity, set_identities, toast_remedy,
     with_planned_identities,

@@ -177,7 +177,7 @@ async fn table_wait(
         }
     } else {
         let new_wait = find_table_wait(session, connector, &facts.server).await?;
-        new_wait.is_some() || (facts.slot.is_none() && facts.has_waited)
+        new_wait.is_some() || facts.has_waited
     };
     if !would_wait {
         return Ok(None);

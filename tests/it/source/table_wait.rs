@@ -167,6 +167,37 @@ fn rows_that_were_deleted_before_the_slot_are_reported() {
 }
 
 #[test]
+fn rows_that_are_deleted_at_once_are_delivered_by_a_slot_that_precedes_the_table() {
+    for restarts in [false, true] {
+        let mut scene = empty_scene("wait_early");
+        scene.sql("create table keyless (n int); insert into keyless values (1)");
+        let connector = scene.connector().without("publication.autocreate.mode");
+        let mut walpost = start(&waiting_worker(&scene), &connector);
+        walpost.wait_log(WAITING);
+        scene.sql("update keyless set n = 2; delete from keyless");
+        if restarts {
+            walpost.stop();
+        }
+        scene.sql(&format!(
+            r#"{OUTBOX}
+            insert into outbox (aggregatetype, aggregateid, payload) values
+                ('order', 'a', '{{"n": 1}}'), ('order', 'a', '{{"n": 2}}'), ('order', 'a', '{{"n": 3}}');
+            delete from outbox where payload->>'n' = '2'"#
+        ));
+        if restarts {
+            walpost = walpost.again();
+        }
+        walpost.wait_streaming();
+        scene.event("a", 4);
+        assert_eq!(numbers(scene.tail("order").exactly(4)), [1, 2, 3, 4]);
+        let published = "select count(*) from pg_publication_tables";
+        assert_eq!(scene.number(published), Some(1));
+        wait_verdict(&mut walpost, "well", "All is well");
+        walpost.stop();
+    }
+}
+
+#[test]
 fn a_mistake_in_the_file_neither_waits_for_ever_nor_publishes_old_rows() {
     let mut scene = Scene::new("wait_mistake");
     scene.event("a", 1);
@@ -290,8 +321,16 @@ fn connectors_that_are_registered_before_a_migration_share_the_default_publicati
 #[test]
 fn no_slot_is_created_for_a_publication_that_another_process_has_created_without_the_table() {
     let mut scene = empty_scene("wait_raced");
-    let connector =
-        (scene.connector().without("publication.name")).without("publication.autocreate.mode");
+    // A superuser's connector would create the publication before the wait.
+    let role = scene.name.clone();
+    let connector = (scene.connector().without("publication.name"))
+        .without("publication.autocreate.mode")
+        .set("database.user", &role);
+    let password = connector.get("database.password");
+    scene.sql(&format!(
+        "create role {role} login replication password '{password}';
+         grant create on database {role} to {role}"
+    ));
     let lacks = "does not contain public.outbox";
     let mut walpost = start(&waiting_worker(&scene), &connector).allowing(lacks);
     walpost.wait_log(WAITING);
@@ -299,7 +338,7 @@ fn no_slot_is_created_for_a_publication_that_another_process_has_created_without
     other
         .batch_execute("begin; create publication dbz_publication")
         .unwrap();
-    scene.sql(OUTBOX);
+    scene.sql(&format!("{OUTBOX} alter table outbox owner to {role}"));
     scene.wait_blocked(1);
     other.batch_execute("commit").unwrap();
     wait_verdict(&mut walpost, "attention", lacks);

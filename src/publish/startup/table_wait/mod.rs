@@ -1,11 +1,12 @@
 //! Lets a first start wait for its table (`table.wait.enabled`).
 //!
-//! The wait creates neither a publication nor a slot, so it retains no WAL. It is stored, so that a snapshot
-//! follows it in every `snapshot.mode`. Migrations build a table in steps, so the wait lasts until the table
-//! also has its columns, key, privileges and publication.
+//! An outbox connector creates its slot before the table if a publication can cover that from its creation on.
+//! Otherwise a snapshot follows in every `snapshot.mode`, which is why the wait is stored. Migrations build a
+//! table in steps, so the wait lasts until the table also has its columns, key, privileges and publication.
 
 pub(in crate::publish) mod deleted_rows;
 mod dropped;
+mod early_slot;
 
 use std::time::Duration;
 
@@ -20,21 +21,22 @@ use crate::common::log::LogCode;
 use crate::config::{SnapshotMode, SourceConnector, Worker};
 use crate::observability::Awaited;
 use crate::offset::{OffsetStore, TableWait};
-use crate::postgres::Session;
+use crate::postgres::{ServerIdentity, Session};
 use crate::publish::context::{Context, Learned};
 use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
 use crate::source::{
     Catalog, Preflight, ReplicationSlot, Server, SetupLock, find_table_wait, has_waited_for_tables,
-    merge_problems, state_at_registration,
+    merge_problems, release_provisional_publication, state_at_registration,
 };
 use crate::start::slot_owner;
 pub(in crate::publish) use dropped::{
     DroppedTables, are_stored_tables_dropped, wait_for_new_tables,
 };
+use early_slot::SlotKeeper;
 
-/// How often to look for changes in the catalog. Rows that are deleted before the slot exists are lost, so
-/// it is short.
+/// How often to look for changes in the catalog. Without an early slot, rows that are deleted meanwhile are
+/// lost, so it is short.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often to check the tables although the catalog's version is unchanged. That version does not cover
@@ -107,11 +109,17 @@ pub(super) async fn wait_if_needed(
         learned.unstored_wait = find_table_wait(session, connector, &server).await?;
     }
     let slot = ReplicationSlot::of(session, connector).state().await?;
-    if slot.is_some() && learned.unstored_wait.is_none() {
+    let is_active = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
+    if is_active && learned.unstored_wait.is_none() {
         return Ok(());
     }
+    release_provisional_publication(session, connector).await?;
     // This fails for a problem of the server, before anything is stored.
-    let problem = table_problem(session, connector).await?;
+    let problem = match table_problem(session, connector).await {
+        // With a slot, the preflight check decides.
+        Err(_) if slot.is_some() && learned.unstored_wait.is_none() => return Ok(()),
+        problem => problem?,
+    };
     if problem.is_none() && learned.unstored_wait.is_none() {
         return Ok(());
     }
@@ -131,17 +139,30 @@ pub(super) async fn wait_if_needed(
     if !has_waited_for_tables(session, connector, &server, stored).await? {
         return Ok(());
     }
-    poll_tables(context, session).await
+    Box::pin(poll_tables(context, session, &server)).await
 }
 
 /// Reports the problem of the tables until it is solved, or another instance streams from the slot.
-async fn poll_tables(context: &Context, session: &Session) -> Result<(), Failure> {
+async fn poll_tables(
+    context: &Context,
+    session: &Session,
+    server: &ServerIdentity,
+) -> Result<(), Failure> {
     let connector = &context.connector;
-    while !is_slot_active(session, connector).await? {
+    let mut slot_keeper = SlotKeeper::start(context, session, server).await?;
+    loop {
         let version = CatalogVersion::read(session, connector).await?;
+        // Without a table, an active slot is only being created or advanced.
+        if !version.oids.is_empty() && is_slot_active(session, connector).await? {
+            break;
+        }
+        release_provisional_publication(session, connector).await?;
         let Some(problem) = table_problem(session, connector).await? else {
             break;
         };
+        if version.oids.is_empty() {
+            slot_keeper.maintain().await?;
+        }
         report_wait(context, &problem);
         version.wait_for_change(session).await?;
     }
