@@ -11,6 +11,9 @@ pub(super) fn loss_if_rows_exist(
     connector: &SourceConnector,
     decision: &Decision,
 ) -> Option<ExistingRowsLoss> {
+    if facts.slot_has_all_rows {
+        return None;
+    }
     let stored = facts.stored.as_ref().map(|stored| stored.snapshot);
     let own = ExistingRows::of(connector).loss(decision, stored);
     inheritance::existing_rows_loss(facts, connector, decision).or(own)

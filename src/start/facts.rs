@@ -33,6 +33,7 @@ pub(super) struct Findings {
     pub(super) past_timelines: Vec<(u32, Lsn)>,
     pub(super) has_other_topics: bool,
     pub(super) has_waited: bool,
+    pub(super) slot_has_all_rows: bool,
     pub(super) owner_warnings: Vec<OwnerWarning>,
     /// The server has the offset's last commit, although that follows a fork.
     pub(super) has_commit_after_fork: bool,
@@ -81,6 +82,8 @@ pub(crate) struct StartupFacts {
     /// The connector had to wait for its configured tables to be created, and has not delivered
     /// their existing rows yet.
     pub(crate) has_waited: bool,
+    /// The connector has created its slot before those tables, so the stream has all their rows.
+    pub(super) slot_has_all_rows: bool,
 }
 
 impl StartupFacts {
@@ -119,6 +122,7 @@ impl StartupFacts {
             owner_warnings: found.owner_warnings.clone(),
             decoded_gap: None,
             has_waited: found.has_waited,
+            slot_has_all_rows: found.slot_has_all_rows,
             lineage,
         };
         position::correct(uncorrected, connector, found)
@@ -130,6 +134,7 @@ impl StartupFacts {
             stored,
             decoded_gap: None,
             has_waited: false,
+            slot_has_all_rows: false,
             ..self
         }
     }
@@ -173,6 +178,7 @@ impl StartupFacts {
             has_unfinished_load: policy.snapshot == SnapshotMode::InitialOnly
                 && self.snapshots.has_unfinished_load(),
             has_waited: self.has_waited,
+            slot_has_all_rows: self.slot_has_all_rows,
             heirs_snapshot: inheritance::reason_for_snapshot(self, policy),
         })
     }

@@ -15,7 +15,7 @@ use crate::offset::{ExistingRowsLoss, LoadedOffsets, Offset, OffsetStore, WalEvi
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{
     ProbedSlot, Replayed, Replication, ReplicationSlot, Server, SlotState, WalReplay,
-    has_waited_for_tables, may_have_rows,
+    early_slot_has_all_rows, has_waited_for_tables, may_have_rows,
 };
 
 /// What the facts are for. It decides which steps run, and whether they may occupy the slot.
@@ -355,7 +355,16 @@ async fn query_for_offset(
     }
     found.previous_slot = find_previous_slot(facts, connector, session).await?;
     let wait = facts.lineage.offset.as_deref().and_then(Offset::table_wait);
+    let early_slot = wait.as_ref().and_then(|wait| wait.early_slot);
     found.has_waited = has_waited_for_tables(session, connector, server, wait).await?;
+    if found.has_waited
+        && facts.stored.is_none()
+        && let Some(early_slot) = early_slot
+        && let Some(confirmed) = facts.slot.as_ref().and_then(|slot| slot.confirmed)
+    {
+        found.slot_has_all_rows =
+            early_slot_has_all_rows(session, connector, early_slot, confirmed).await?;
+    }
     Ok(found)
 }
 

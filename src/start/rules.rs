@@ -31,6 +31,7 @@ pub(crate) fn decide(
         decoded_gap: None,
         has_unfinished_load: false,
         has_waited: false,
+        slot_has_all_rows: false,
         heirs_snapshot: None,
     };
     case.decide().unwrap_or_else(Decision::Stop)
@@ -53,6 +54,8 @@ pub(super) struct StartupState<'a> {
     pub(super) has_unfinished_load: bool,
     /// The connector has waited for its tables. All their rows are newer than the connector, so it skips none.
     pub(super) has_waited: bool,
+    /// The slot precedes those tables, so they need no snapshot.
+    pub(super) slot_has_all_rows: bool,
     /// Why an inherited offset is no substitute for a snapshot.
     pub(super) heirs_snapshot: Option<&'static str>,
 }
@@ -162,7 +165,7 @@ impl StartupState<'_> {
                 )
             }
             (Decision::Resume { at, .. }, Some(reason)) => (at, reason),
-            (Decision::Adopt { at }, _) if self.has_waited => (
+            (Decision::Adopt { at }, _) if self.has_waited && !self.slot_has_all_rows => (
                 at,
                 "the slot exists: first publishing the rows that were written during the wait for the table",
             ),

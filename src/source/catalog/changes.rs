@@ -1,7 +1,7 @@
 //! Queries for changes that the model cannot show. They read the `xmin` of catalog rows, or the files and
 //! statistics of tables.
 
-use super::{Catalog, POLICIES_ALLOW_ALL, SCHEMAS_SINCE, oid_array};
+use super::{Catalog, SCHEMAS_SINCE, oid_array, policies_allow_all};
 use crate::common::error::Failure;
 use crate::postgres::literal;
 use crate::source::StartOptions;
@@ -147,7 +147,8 @@ const CATALOGS: [&str; 6] = [
 /// An SQL expression: whether row-level security hides no row of the table from our role.
 pub(in crate::source) fn shows_all_rows(oid: u32) -> String {
     format!(
-        "(SELECT NOT row_security_active(c.oid) OR {POLICIES_ALLOW_ALL} FROM pg_class c WHERE c.oid = {oid})"
+        "(SELECT NOT row_security_active(c.oid) OR {} FROM pg_class c WHERE c.oid = {oid})",
+        policies_allow_all('r')
     )
 }
 

@@ -84,13 +84,17 @@ const COLUMNS: &str = "ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, att
     FROM pg_attribute JOIN pg_type y ON y.oid = atttypid \
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) a) AS columns";
 
-/// An SQL expression: whether the policies of the table `c` let our role read every row. `pg_get_expr`
-/// prints a constant without the table.
-const POLICIES_ALLOW_ALL: &str = "(SELECT bool_or(polpermissive AND allows) \
-    AND bool_and(polpermissive OR allows) FROM (SELECT polpermissive, \
-    CASE WHEN polqual::text NOT LIKE '{CONST %' THEN false ELSE pg_get_expr(polqual, 0) = 'true' END AS allows \
-    FROM pg_policy WHERE polrelid = c.oid AND polcmd IN ('r', '*') AND EXISTS (SELECT FROM unnest(polroles) r \
-    WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)) p) IS TRUE";
+/// An SQL expression: whether the policies of the table `c` let our role run `command`, as in `polcmd`, on every
+/// row. `pg_get_expr` prints a constant without the table.
+pub(crate) fn policies_allow_all(command: char) -> String {
+    format!(
+        "(SELECT bool_or(polpermissive AND allows) \
+         AND bool_and(polpermissive OR allows) FROM (SELECT polpermissive, \
+         CASE WHEN polqual::text NOT LIKE '{{CONST %' THEN false ELSE pg_get_expr(polqual, 0) = 'true' END AS allows \
+         FROM pg_policy WHERE polrelid = c.oid AND polcmd IN ('{command}', '*') AND EXISTS (SELECT FROM unnest(polroles) r \
+         WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)) p) IS TRUE"
+    )
+}
 
 const FROM: &str = "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' \
@@ -206,7 +210,8 @@ impl<'a> Catalog<'a> {
         );
         let fields = format!(
             "{LISTED}, {KEYS}, {COLUMNS}, {DESCRIBED}, \
-             c.relrowsecurity AND {POLICIES_ALLOW_ALL} AS policies_allow_all"
+             c.relrowsecurity AND {} AS policies_allow_all",
+            policies_allow_all('r')
         );
         let sql = format!(
             "WITH wanted AS (SELECT c.oid {FROM} AND {condition}) {} UNION ALL {}",

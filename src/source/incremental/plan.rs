@@ -366,7 +366,7 @@ pub(super) fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
             .coded(LogCode::PostgresPrivilegeMissing)
             .about_access());
     }
-    reject_row_security(std::slice::from_ref(table), user).map_err(Failure::about_access)
+    reject_row_security(std::slice::from_ref(table), user, false).map_err(Failure::about_access)
 }
 
 /// A statement that makes the operators of the index visible, if it needs one. Otherwise `>` would compare

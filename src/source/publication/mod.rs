@@ -15,6 +15,7 @@ pub(super) mod coverage;
 pub(super) mod draft;
 pub(super) mod other_readers;
 pub(super) mod probe;
+pub(super) mod provisional;
 pub(super) mod replica_identity;
 pub(super) mod row_filter;
 pub(super) mod switch;
@@ -77,7 +78,11 @@ pub(crate) async fn prepare_publication(
         .publication(&connector.publication.name)
         .await?
     {
-        Some(state) => verify_mode(connector, &state, switch_steps).map(|()| None)?,
+        Some(state) => {
+            verify_mode(connector, &state, switch_steps)?;
+            Box::pin(provisional::narrow(session, connector, &state)).await?;
+            None
+        }
         None => Box::pin(create_publication(session, connector, routing, earlier)).await?,
     };
     let mut coverage = coverage_at_start(session, connector, routing, earlier).await?;

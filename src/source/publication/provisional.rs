@@ -64,7 +64,9 @@ pub(super) async fn narrow(
         let keep = format!("COMMENT ON PUBLICATION {name} IS NULL");
         return run_if_provisional(session, publication, &keep, &[]).await;
     }
-    let tables = Catalog::new(session).selected_tables(&connector.tables).await?;
+    let tables = Catalog::new(session)
+        .selected_tables(&connector.tables)
+        .await?;
     if tables.is_empty() {
         return Ok(());
     }
@@ -91,7 +93,9 @@ pub(crate) async fn release_provisional_publication(
     ) else {
         return Ok(());
     };
-    if !selects_every_table(connector) && catalog.selected_tables(&connector.tables).await?.is_empty() {
+    if !selects_every_table(connector)
+        && catalog.selected_tables(&connector.tables).await?.is_empty()
+    {
         return Ok(());
     }
     let name = identifier(&publication.name);
@@ -121,8 +125,16 @@ async fn run_if_provisional(
          AND obj_description(oid, 'pg_publication') = {}) THEN {statements}; END IF; END",
         literal(COMMENT)
     );
-    let attempt = format!("change publication {:?} after the wait for a table", publication.name);
+    let attempt = format!(
+        "change publication {:?} after the wait for a table",
+        publication.name
+    );
     LockWait::within_query_timeout(session)
-        .run(session, &attempt, &format!("DO {}", literal(&block)), locked_tables)
+        .run(
+            session,
+            &attempt,
+            &format!("DO {}", literal(&block)),
+            locked_tables,
+        )
         .await
 }

@@ -586,7 +586,12 @@ pub(crate) async fn check_snapshot_and_partitions(
     )
 }
 
-pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Failure> {
+/// A connector that `marks` rows also changes them, so only the step helps it.
+pub(super) fn reject_row_security(
+    tables: &[Table],
+    user: &str,
+    marks: bool,
+) -> Result<(), Failure> {
     let labels: Vec<String> = tables
         .iter()
         .filter(|table| table.has_hidden_rows())
@@ -601,12 +606,15 @@ pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Fa
         labels.join(", ")
     );
     let bypass = format!("ALTER ROLE {user} BYPASSRLS");
-    Err(Failure::config(summary)
-        .detail(
+    let mut failure = Failure::config(summary);
+    if !marks {
+        failure = failure.detail(
             "If no restrictive policy applies, a policy that lets the role select every row is \
              enough. Streaming is not affected, so snapshot.mode=no_data needs no change, but \
              then the existing rows are not published.",
-        )
+        );
+    }
+    Err(failure
         .step(diagnostic::Step::sql("Let the role see every row", bypass))
         .coded(LogCode::RowSecurityHidesRows))
 }
@@ -663,7 +671,8 @@ pub(super) async fn tables_to_read(
             found.push(table);
         }
     }
-    reject_row_security(&found, &connector.database.user)?;
+    let marks = connector.recovery.mark_statement.is_some();
+    reject_row_security(&found, &connector.database.user, marks)?;
     Ok((found, publication))
 }
 

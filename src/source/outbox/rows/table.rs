@@ -341,7 +341,8 @@ impl ComparedTable {
             ))
             .coded(LogCode::ColumnMissing));
         }
-        reject_row_security(std::slice::from_ref(&self.state), user)
+        let marks = options.mark_statement.is_some();
+        reject_row_security(std::slice::from_ref(&self.state), user, marks)
     }
 
     /// Leaves out the partitions and children that the publication lacks. Returns whether any is left.
