@@ -22,24 +22,7 @@ pub(crate) fn loss_warning(summary: String) -> Diagnostic {
 }
 
 /// Whether `failure` is a missing ACL that only the default order needs. Connect's own queue needs just `Write`,
-/// so such a connector runs.
+/// and a sink has the blocked keys in its inbox, so it runs.
 pub(crate) fn default_order_lacks_acl(topics: &DeadLetters, failure: &Failure) -> bool {
     topics.is_order_default && failure.code() == LogCode::KafkaAclMissing
-}
-
-/// The warning of a source that runs without the default order, because of `failure`.
-pub(crate) fn unordered_warning(topics: &DeadLetters, failure: &Failure) -> Diagnostic {
-    Diagnostic::new(format!(
-        "later events of a key can overtake its dead-letter record: {failure}"
-    ))
-    .detail(format!(
-        "To keep their order, grant READ and WRITE on the topics {:?} and {:?}, and restart the connector.",
-        topics.topic,
-        topics.audit_topic()
-    ))
-    .step(Step::setting(
-        "If their order does not matter, set this instead",
-        "errors.deadletterqueue.order",
-        "none",
-    ))
 }

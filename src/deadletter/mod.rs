@@ -24,7 +24,7 @@ mod letter;
 mod log;
 mod waiting;
 
-pub(crate) use advice::{default_order_lacks_acl, loss_warning, replay_step, unordered_warning};
+pub(crate) use advice::{default_order_lacks_acl, loss_warning, replay_step};
 pub(crate) use audit::{Action, Audit};
 pub(crate) use ledger::Ledger;
 pub(crate) use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};

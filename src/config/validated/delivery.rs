@@ -103,7 +103,7 @@ pub(crate) struct DeadLetters {
     /// `errors.deadletterqueue.order` is `aggregate`: later events of an aggregate follow its dead
     /// letter.
     pub(crate) by_aggregate: bool,
-    /// `errors.deadletterqueue.order` is not set, so its requirements must not stop the connector.
+    /// `errors.deadletterqueue.order` is not set, so its requirements must not stop a sink.
     pub(crate) is_order_default: bool,
 }
 

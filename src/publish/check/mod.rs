@@ -14,7 +14,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::config::{DeadLetters, SnapshotMode, SourceConnector, Worker};
-use crate::deadletter::{Log, default_order_lacks_acl, unordered_warning};
+use crate::deadletter::Log;
 use crate::kafka::{Inspector, TransportMode};
 use crate::offset::OffsetStore;
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
@@ -336,13 +336,7 @@ async fn check_objects(
     }
     if kafka_answers && let Some(topics) = connector.errors.letters_in_use() {
         let log = Log::new(&connector.name, topics, &connector.delivery.producer);
-        let outcome = match check_dead_letters(&log, topics, topics.by_aggregate).await {
-            Err(failure) if default_order_lacks_acl(topics, &failure) => {
-                let warning = Outcome::warning(unordered_warning(topics, &failure));
-                log.validate(false).await.and(Ok(warning))
-            }
-            outcome => outcome,
-        };
+        let outcome = check_dead_letters(&log, topics, topics.by_aggregate).await;
         checks.add(Subject::DeadLetters, outcome);
     }
     if connector.recovery.mark_statement.is_some() || connector.recovery.unsent_condition.is_some()

@@ -16,7 +16,7 @@ use crate::common::record::Record;
 use crate::config;
 use crate::deadletter::{
     Action, Admission, Audit, Body, Cause, ErrorStage, Full, Kept, Letter, Log, RowOperation, Tail,
-    Waiting, default_order_lacks_acl, replay_step, unordered_warning,
+    Waiting, replay_step,
 };
 use crate::observability::{Awaited, Telemetry};
 use crate::offset::Partial;
@@ -111,19 +111,10 @@ impl DeadLetterQueue {
             topics,
             &context.connector.delivery.producer,
         );
+        log.create(topics.by_aggregate).await?;
         let order = if topics.by_aggregate {
-            match AggregateOrder::recover(&log, read_from).await {
-                Ok(order) => Some(order),
-                Err(failure) if default_order_lacks_acl(topics, &failure) => {
-                    log.create(false).await?;
-                    let warning = unordered_warning(topics, &failure);
-                    warn!(LogCode::KafkaAclMissing, message = warning.as_field());
-                    None
-                }
-                Err(failure) => return Err(failure),
-            }
+            Some(AggregateOrder::recover(&log, read_from).await?)
         } else {
-            log.create(false).await?;
             None
         };
         let letters = Self {
@@ -337,9 +328,8 @@ impl DeadLetterQueue {
 }
 
 impl AggregateOrder {
-    /// Creates missing topics, loads the unresolved dead-letter records and starts following the audit topic.
+    /// Loads the unresolved dead-letter records and starts following the audit topic.
     async fn recover(log: &Log, read_from: ReadFrom) -> Result<Self, Failure> {
-        log.create(true).await?;
         let (sender, found) = mpsc::channel();
         let news = log
             .read(move |found| {

@@ -111,7 +111,6 @@ fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
             connector
                 .set("errors.tolerance", "all")
                 .set("errors.deadletterqueue.topic.name", &format!("dead.{user}"))
-                .set("errors.deadletterqueue.order", "aggregate")
         } else {
             connector
         };
@@ -163,13 +162,11 @@ fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
         }
         if user == "no_dead_read" {
             walpost.kill();
-            // The default order yields to a missing ACL, which the count of pending records needs too.
-            let unordered = connector.without("errors.deadletterqueue.order");
+            // Without ordering by aggregate, only the count of pending records needs the ACL.
+            let unordered = connector.set("errors.deadletterqueue.order", "none");
             let mut walpost = Walpost::start(&worker(&scene, &authority, user), &[&unordered])
                 .allowing("goes to the dead-letter topic")
-                .allowing("can overtake")
                 .allowing("active");
-            walpost.wait_complaint(&["can overtake", "READ"]);
             walpost.wait_streaming();
             scene.sql("insert into outbox (aggregatetype, aggregateid) values (null, 'k')");
             scene.follow(&[&topic]).at_least(1);
