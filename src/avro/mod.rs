@@ -12,7 +12,7 @@ pub(crate) mod number;
 mod schema;
 mod time;
 
-pub(crate) use encode::{Datum, EncodeOptions, Shape};
+pub(crate) use encode::{Datum, EncodeLosses, EncodeOptions, Mismatch, Shape};
 pub(crate) use number::Digits;
 pub(crate) use schema::Schema;
 pub(crate) use schema::parse_json;

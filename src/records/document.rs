@@ -10,7 +10,7 @@ use super::json::{self, Members, Node};
 use super::names;
 use super::schema::{Field, Kind, Schema};
 use super::value::{Struct, Value};
-use crate::config::NameAdjustment;
+use crate::config::{EmptyMembers, NameAdjustment};
 
 /// The parameter that holds the name of a JSON object's place, which is also its schema's name
 /// unless a transform sets another.
@@ -71,7 +71,7 @@ pub(super) fn number(text: &str) -> Value<'static> {
     Value::Document(Box::new(Document {
         text: None,
         node: Ok(node.into_owned()),
-        inference: Inference::of_messages(false),
+        inference: Inference::of_messages(EmptyMembers::Unset),
     }))
 }
 
@@ -110,16 +110,12 @@ fn parse(text: &str) -> Result<Node<'_>, &'static str> {
 }
 
 /// The members of a logical message, if it is a JSON object.
-pub(super) fn of_message(include_nulls: bool, text: &str) -> Option<Struct<'static>> {
+pub(super) fn of_message(nulls: EmptyMembers, text: &str) -> Option<Struct<'static>> {
     let Node::Object(mut members) = parse(text).ok()?.into_owned() else {
         return None;
     };
-    members.retain(|(_, node)| include_nulls || *node != Node::Null);
-    Some(to_struct(
-        Inference::of_messages(include_nulls),
-        None,
-        members,
-    ))
+    members.retain(|(_, node)| nulls == EmptyMembers::Kept || *node != Node::Null);
+    Some(to_struct(Inference::of_messages(nulls), None, members))
 }
 
 /// Turns a document that is an object into a struct of its members, for transforms of fields.

@@ -1,13 +1,16 @@
-//! Chooses between the two forms of an expanded document, and writes the record.
+//! Chooses between the forms of an expanded document, and writes the record.
 //!
 //! The shallow form is Debezium 3.6's, and the only one up to walpost 0.7. Consumers and registries know its bytes
 //! and schemas, so it stays unless it loses a member or is poison. Whether a form is poison depends on the
 //! envelope, the transforms, the converter and the registry, so each form takes the whole way. The shallow form
 //! always goes first, and only it defines the envelopes of later events.
+//!
+//! A form that loses a value counts as poison too, unless the [`Target`] tolerates that. A converter that writes no
+//! schema then gets the exact form.
 
 use super::Conversion;
 use super::convert::avro::{AvroWriters, Fallback};
-use super::expand::{Defect, Form, Forms};
+use super::expand::{Defect, Form, Forms, Target};
 use super::poison::Poison;
 use super::problem::RowProblem;
 use super::transform::{ChainState, Routed};
@@ -16,6 +19,11 @@ use crate::config::SourceConnector;
 
 /// Stands for a topic's `max.message.bytes`, which is not known here: a little below Kafka's default.
 const DEFAULT_MAX_RECORD_BYTES: usize = 1_000_000;
+
+const ALTERED: &str = "the JSON cannot be converted to an inferred schema without dropping or altering a \
+    value, as with an array of mixed types or a number with more digits than a double has; JsonConverter \
+    with schemas.enable=false keeps every value, and event.converting.failure.handling.mode=warn would \
+    publish the altered record";
 
 /// Turns what comes out of the chain into a record.
 pub(super) struct Output<'o, P> {
@@ -30,37 +38,53 @@ pub(super) struct Output<'o, P> {
 type Written<'a> = (Conversion<'a>, bool);
 
 impl<P: Fn(RowProblem) -> Poison> Output<'_, P> {
-    /// The record of one event. `run` takes the event through the chain, and may be called twice.
+    /// The record of one event. `run` takes the event through the chain, and may be called once for each form.
     pub(super) fn convert<'a>(
         mut self,
         chain: &mut ChainState,
         mut run: impl FnMut(&mut ChainState) -> Result<Routed<'a>, RowProblem>,
     ) -> Result<Conversion<'a>, Poison> {
         let forced = chain.forced_form.take();
-        chain.forms = Forms::new(Form::Shallow);
+        let target = match forced {
+            Some(_) => Target::Lossy,
+            None => Target::of(&self.connector.routing.converters.value, self.avro.failure),
+        };
+        chain.forms = Forms::new(target);
         let shallow = run(chain);
         let defect = chain.forms.defect;
+        let is_altered = matches!(&shallow, Ok(Ok(draft)) if draft.altered);
         let mut deep = || {
             chain.forms.wanted = Form::Deep;
             let routed = run(chain);
             chain.forms.wanted = Form::Shallow;
             routed
         };
-        let written = match (forced, defect) {
-            (Some(Form::Shallow), _) | (_, None) => self.write(shallow),
-            (Some(Form::Deep), _) => self.write(deep()),
+        let mut written = match (forced, defect) {
+            (Some(Form::Shallow), _) | (_, None) => self.write(shallow, target),
+            (Some(_), _) => self.write(deep(), target),
             // Only a registry minds that an object is required.
-            (None, Some(Defect::RequiredObject)) if shallow.is_err() => self.write(shallow),
+            (None, Some(Defect::RequiredObject)) if shallow.is_err() => self.write(shallow, target),
             (None, Some(Defect::LostMember)) => {
-                let max_bytes = max_record_bytes(self.connector);
-                self.write_either(deep(), max_bytes, || shallow)
+                let max_bytes = match target {
+                    // No other form is allowed, so Kafka decides.
+                    Target::Schema => usize::MAX,
+                    _ => max_record_bytes(self.connector),
+                };
+                self.write_either(deep(), max_bytes, || shallow, target)
             }
-            (None, Some(_)) => self.write_either(shallow, usize::MAX, deep),
+            // The deep form would widen numbers that the exact form keeps.
+            (None, Some(_)) if is_altered && target.is_schemaless() => self.write(shallow, target),
+            (None, Some(_)) => self.write_either(shallow, usize::MAX, deep, target),
         };
+        if written.is_err() && target.is_schemaless() && chain.forms.is_incomplete {
+            chain.forms.wanted = Form::Exact;
+            written = self.write(run(chain), target);
+            chain.forms.wanted = Form::Shallow;
+        }
         let (mut conversion, is_altered) = written.map_err(&self.poison)?;
         match &mut conversion {
             Conversion::Record(record, None) => {
-                self.avro.altered.add(&record.topic, is_altered.into());
+                self.avro.count_altered(&record.topic, is_altered);
             }
             Conversion::Record(_, Some(pending)) => {
                 // The row is gone by the time the registry responds.
@@ -78,16 +102,18 @@ impl<P: Fn(RowProblem) -> Poison> Output<'_, P> {
         preferred: Result<Routed<'a>, RowProblem>,
         max_bytes: usize,
         other: impl FnOnce() -> Result<Routed<'a>, RowProblem>,
+        target: Target,
     ) -> Result<Written<'a>, RowProblem> {
-        let Ok((mut conversion, is_altered)) = self.write(preferred) else {
-            return self.write(other());
+        let Ok((mut conversion, is_altered)) = self.write(preferred, target) else {
+            return self.write(other(), target);
         };
         match &mut conversion {
             Conversion::Record(record, _) if record.size() > max_bytes => {
-                return self.write(other());
+                return self.write(other(), target);
             }
             Conversion::Record(_, Some(pending)) => {
                 if let Ok(Ok(draft)) = other()
+                    && (target == Target::Lossy || !draft.altered)
                     && self.avro.handles(Side::Value, &draft.value)
                 {
                     pending.fallback = Fallback::new(draft.value, draft.altered, max_bytes);
@@ -101,6 +127,7 @@ impl<P: Fn(RowProblem) -> Poison> Output<'_, P> {
     fn write<'a>(
         &mut self,
         routed: Result<Routed<'a>, RowProblem>,
+        target: Target,
     ) -> Result<Written<'a>, RowProblem> {
         let mut draft = match routed? {
             Ok(draft) => draft,
@@ -108,6 +135,9 @@ impl<P: Fn(RowProblem) -> Poison> Output<'_, P> {
         };
         draft.expand_key_and_headers(self.avro)?;
         let is_altered = draft.altered;
+        if is_altered && target != Target::Lossy {
+            return Err(RowProblem::new(ALTERED));
+        }
         let converters = &self.connector.routing.converters;
         let (record, pending) = draft.finish(converters, self.avro, self.now_ms)?;
         Ok((Conversion::Record(record, pending), is_altered))

@@ -155,10 +155,25 @@ pub(super) struct InvalidJson;
 
 /// Reads the first value of `text`. Also says what of the text that value lacks, if anything.
 pub(super) fn parse_checked(text: &str) -> Result<(Node<'_>, Option<&'static str>), InvalidJson> {
+    parse_within(text, NUMBER_LENGTH_MAX)
+}
+
+/// [`parse_checked`], without a limit on the digits of a number.
+pub(super) fn parse_with_long_numbers(
+    text: &str,
+) -> Result<(Node<'_>, Option<&'static str>), InvalidJson> {
+    parse_within(text, usize::MAX)
+}
+
+fn parse_within(
+    text: &str,
+    number_length_max: usize,
+) -> Result<(Node<'_>, Option<&'static str>), InvalidJson> {
     let mut parser = Parser {
         bytes: text.as_bytes(),
         text,
         at: 0,
+        number_length_max,
         replaced_surrogate: false,
     };
     let node = parser.value(0)?;
@@ -177,6 +192,7 @@ struct Parser<'t> {
     text: &'t str,
     bytes: &'t [u8],
     at: usize,
+    number_length_max: usize,
     replaced_surrogate: bool,
 }
 
@@ -388,7 +404,7 @@ impl<'t> Parser<'t> {
             integer = false;
         }
         let text = &self.text[from..self.at];
-        if text.len() > NUMBER_LENGTH_MAX {
+        if text.len() > self.number_length_max {
             return Err(InvalidJson);
         }
         if !integer {

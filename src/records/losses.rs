@@ -1,4 +1,4 @@
-//! Counts what events lose on their way into records, and warns once per topic.
+//! Counts what a schema cannot hold under `event.converting.failure.handling.mode=warn`, and warns once per topic.
 
 use std::collections::HashSet;
 
@@ -14,12 +14,13 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// Counts fields.
+    /// Counts values.
     pub(super) fn omitted_fields() -> Self {
         Self::new(
             LogCode::SchemaLacksFields,
             "omitted_field",
-            "events have fields that the registered schema lacks; those fields are not published",
+            "values are left out or rounded, because the registered schema lacks a field or an exact type for \
+             them",
         )
     }
 

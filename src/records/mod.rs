@@ -87,7 +87,7 @@ use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::{FastMap, Record};
-use crate::config::{InvalidOp, RecordTime, SourceConnector};
+use crate::config::{FailureMode, InvalidOp, RecordTime, SourceConnector};
 use crate::source::row::{Change, LogicalMessage, Operation, Relation, TableFacts};
 use crate::source::{ResolvedTable, RuleNames};
 
@@ -243,7 +243,7 @@ impl RecordBuilder {
 
     /// For one run of `connector`; `run_id` is a value of the context headers.
     pub(crate) fn new(connector: &SourceConnector, run_id: &str) -> Self {
-        let avro = AvroWriters::new(&connector.routing.converters);
+        let avro = AvroWriters::new(connector);
         Self {
             connector: connector.clone(),
             chain: ChainState::new(&connector.routing.transforms, &avro),
@@ -336,20 +336,24 @@ impl RecordBuilder {
         self.convert_with(item, None, now_ms)
     }
 
-    /// Whether events may have two [`Form`]s, because a router expands their payloads.
+    /// Whether events may have several [`Form`]s, because a router expands their payloads.
     pub(crate) fn expands_payloads(&self) -> bool {
         transform::routers(&self.connector.routing.transforms).any(|it| it.expand.is_some())
     }
 
-    /// Whether the record of the last converted row may have had its other [`Form`] when it was published: by
-    /// an earlier release, or while the registry had other schemas.
+    /// Whether the record of the last converted row may have had another [`Form`] when it was published: by
+    /// Debezium or an earlier release, or while the registry had other schemas.
     pub(crate) fn may_have_other_form(&self) -> bool {
         let is_avro = self.connector.routing.converters.value.avro().is_some();
-        let defect = self.chain.forms.defect;
-        defect.is_some_and(|defect| defect == Defect::LostMember || is_avro)
+        let forms = &self.chain.forms;
+        forms.is_incomplete
+            || forms
+                .defect
+                .is_some_and(|defect| defect == Defect::LostMember || is_avro)
     }
 
-    /// [`RecordBuilder::convert`], without the choice between the forms.
+    /// [`RecordBuilder::convert`], in the shallow or the deep form, with whatever that form or a registered schema
+    /// loses.
     pub(crate) fn convert_in_form<'a>(
         &'a mut self,
         item: &Item<'a>,
@@ -367,6 +371,9 @@ impl RecordBuilder {
     ) -> Result<Conversion<'a>, Poison> {
         self.chain.forced_form = forced_form;
         self.avro.begin_event(item.commit());
+        if forced_form.is_some() {
+            self.avro.failure = FailureMode::Skip;
+        }
         match item {
             Item::Change(change) => self.convert_change(change, now_ms),
             Item::Message(message) => self.convert_message(message, None, now_ms),
@@ -441,7 +448,10 @@ impl RecordBuilder {
             poison,
         };
         let mut is_routed = false;
+        let replaced_before = admitted.row.replaced.borrow().len();
         let conversion = output.convert(chain, |chain| {
+            // Each form reads the row again.
+            admitted.row.replaced.borrow_mut().truncate(replaced_before);
             let context = context_headers
                 .iter()
                 .map(|(name, value)| context_header(name, value, context_schema));

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::document::Document;
+use super::expand::is_untyped;
 use super::java::Decimal;
 use super::schema::{Kind, Schema};
 
@@ -35,6 +36,8 @@ pub(super) enum Value<'a> {
     Struct(Struct<'a>),
     /// JSON for a registered Avro schema. No other converter gets one.
     Document(Box<Document<'a>>),
+    /// JSON text that a converter without a schema writes as it is, such as a number that no double holds.
+    Json(Cow<'a, str>),
 }
 
 /// A struct with its schema; values in the order of its fields.
@@ -103,6 +106,7 @@ impl Value<'_> {
                     .collect(),
             ),
             Value::Document(document) => Value::Document(Box::new(document.into_owned())),
+            Value::Json(text) => Value::Json(Cow::Owned(text.into_owned())),
             Value::Struct(members) => Value::Struct(Struct {
                 schema: members.schema,
                 values: members.values.into_iter().map(Value::into_owned).collect(),
@@ -139,8 +143,11 @@ pub(super) fn fits(schema: &Schema, value: &Value<'_>) -> bool {
         | (Value::String(_), Kind::String)
         | (Value::Buffer(_) | Value::Bytes(_) | Value::Decimal(_), Kind::Bytes)
         | (Value::Document(_), Kind::Struct(_) | Kind::Float64)
+        | (Value::Json(_), _)
         | (Value::Date(_), Kind::Int32 | Kind::Int64) => true,
-        (Value::List(items), Kind::Array(item)) => items.iter().all(|value| fits(item, value)),
+        (Value::List(items), Kind::Array(item)) => {
+            is_untyped(item) || items.iter().all(|value| fits(item, value))
+        }
         (Value::Map(entries), Kind::Map(_, item)) => {
             entries.iter().all(|(_, value)| fits(item, value))
         }

@@ -1,5 +1,5 @@
-//! Encodes a value by walking it together with a schema. A consumer decodes the same value, or the
-//! result is a [`Mismatch`].
+//! Encodes a value by walking it together with a schema. A consumer decodes the same value, apart from the
+//! [`EncodeLosses`], or the result is a [`Mismatch`].
 //!
 //! With a latest or fixed schema, a JSON payload stays a parsed document, because an inferred Connect schema in
 //! between would lose values. Transforms of fields see one level of the document as a struct. Columns and
@@ -30,6 +30,8 @@ pub(crate) trait Datum<'d>: Copy {
     fn key(self, index: usize) -> &'d str;
     /// Whether the configured name adjustments turn a member's name into `field`.
     fn adjusts_to(self, index: usize, field: &str) -> bool;
+    /// Whether a consumer loses something if a member is left out.
+    fn has_value(self, index: usize) -> bool;
     /// Whether an object is named like `record`.
     fn has_name(self, record: &Record) -> bool;
     /// Whether an object has this name, namespace included.
@@ -74,33 +76,38 @@ pub(crate) struct EncodeOptions {
 }
 
 impl Schema {
-    /// Appends `datum` to `out`, and returns the number of members that the schema has no field for.
+    /// Appends `datum` to `out`, and returns what the schema could not hold.
     pub(crate) fn encode<'d>(
         &self,
         datum: impl Datum<'d>,
         mut options: EncodeOptions,
         out: &mut Vec<u8>,
-    ) -> Result<u64, Mismatch> {
+    ) -> Result<EncodeLosses, Mismatch> {
         options.unsized_bytes &= matches!(self.root(), Type::Bytes { .. });
         let mut encoder = Encoder {
             schema: self,
             options,
             out,
-            losses: Losses::default(),
+            losses: EncodeLosses::default(),
             depth: 0,
             trials: union::Trials::default(),
         };
         encoder.value(self.root(), datum)?;
-        Ok(encoder.losses.omitted)
+        Ok(encoder.losses)
     }
 }
 
 /// What the output lacks of the value so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Losses {
+pub(crate) struct EncodeLosses {
     /// Members without a field.
-    omitted: u64,
-    /// Counted only where a union offers a choice, because the test is slow.
+    pub(crate) omitted: u64,
+    /// Those of them that have a value.
+    pub(crate) omitted_values: u64,
+    /// Numbers that are neither the value of their `float` or `double`, nor its shortest text.
+    pub(crate) altered_numbers: u64,
+    /// Numbers that differ when they are read as a double. Counted only where a union offers a choice, because
+    /// the test is slow.
     rounded: u64,
 }
 
@@ -108,7 +115,7 @@ struct Encoder<'e> {
     schema: &'e Schema,
     options: EncodeOptions,
     out: &'e mut Vec<u8>,
-    losses: Losses,
+    losses: EncodeLosses,
     depth: usize,
     trials: union::Trials,
 }
@@ -179,7 +186,12 @@ impl Encoder<'_> {
             }
             .map_err(|mismatch| mismatch.in_field(&field.name))?;
         }
-        self.losses.omitted += matcher.unmatched() as u64;
+        for (index, is_matched) in matcher.matched.iter().enumerate() {
+            if !is_matched {
+                self.losses.omitted += 1;
+                self.losses.omitted_values += u64::from(datum.has_value(index));
+            }
+        }
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use super::{Encoded, Encoder, Mismatch, Shape, write_long};
-use crate::avro::number::{self, INEXACT, NOT_DECIMAL, OUT_OF_RANGE};
+use crate::avro::number::{self, Digits, INEXACT, NOT_DECIMAL, OUT_OF_RANGE};
 use crate::avro::{Logical, TimeUnit, Type};
 
 /// Bounds the padding that a schema can ask for.
@@ -69,11 +69,13 @@ impl Encoder<'_> {
             (Type::Float, _) => {
                 let nearest = float(shape)?;
                 self.count_rounding(shape, nearest.into());
+                self.losses.altered_numbers += u64::from(is_altered(shape, nearest, f32::DIGITS));
                 self.out.extend(nearest.to_le_bytes());
             }
             (Type::Double, _) => {
                 let nearest = double(shape)?;
                 self.count_rounding(shape, nearest);
+                self.losses.altered_numbers += u64::from(is_altered(shape, nearest, f64::DIGITS));
                 self.out.extend(nearest.to_le_bytes());
             }
             (Type::String, Shape::Text(text)) => self.bytes(None, text.as_bytes())?,
@@ -178,6 +180,32 @@ impl Encoder<'_> {
         self.out.extend_from_slice(&bytes);
         Ok(())
     }
+}
+
+/// Whether `nearest` stands for another number than `shape`. Its type keeps any `kept_digits` digits.
+fn is_altered<F>(shape: &Shape<'_>, nearest: F, kept_digits: u32) -> bool
+where
+    F: Copy + Into<f64> + serde::Serialize,
+{
+    let wide: f64 = nearest.into();
+    let is_kept = match shape {
+        Shape::Double(number) => !number.is_finite() || *number == wide,
+        Shape::Number(text) => {
+            text.len() <= kept_digits as usize && wide.abs() >= f64::from(f32::MIN_POSITIVE)
+        }
+        Shape::Long(number) => wide as i128 == i128::from(*number),
+        Shape::Int(number) => wide == f64::from(*number),
+        Shape::Decimal(_) => false,
+        _ => true,
+    };
+    if is_kept {
+        return false;
+    }
+    let shortest = serde_json::to_string(&nearest).unwrap_or_default();
+    shape.number_text().is_some_and(|text| {
+        !Digits::parse(&text).is_some_and(|digits| digits.equals(&shortest))
+            && number::is_rounded(&text, wide)
+    })
 }
 
 /// Java reads only the form with hyphens.

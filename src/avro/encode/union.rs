@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 
 use smallvec::SmallVec;
 
-use super::{Datum, Encoded, Encoder, Losses, Matcher, Mismatch, Shape};
+use super::{Datum, EncodeLosses, Encoded, Encoder, Matcher, Mismatch, Shape};
 use crate::avro::{Logical, MAX_DEPTH, Record, Type, TypeId};
 
 /// Trials within trials take exponential time with a recursive schema. Values below this many
@@ -85,7 +85,7 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
 
 /// A branch that holds an object.
 struct Fit {
-    losses: Losses,
+    losses: EncodeLosses,
     /// `None` for a map; otherwise whether the record is named like the object.
     named: Option<bool>,
     /// Its bytes in the output.
@@ -333,7 +333,7 @@ fn record_of(kind: &Type) -> Option<&Record> {
 
 /// The one branch that omits least. If several omit nothing, the record that is named like the
 /// object comes first and a map last. Any other choice would guess the event's type.
-fn best(fits: &mut SmallVec<[Fit; 4]>, before: Losses) -> Result<Option<&Fit>, Mismatch> {
+fn best(fits: &mut SmallVec<[Fit; 4]>, before: EncodeLosses) -> Result<Option<&Fit>, Mismatch> {
     let order = |fit: &Fit| {
         let is_complete = fit.losses.omitted == before.omitted;
         (

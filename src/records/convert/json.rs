@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ConversionError;
 use crate::config::JsonConverter;
-use crate::records::expand::half_expanded;
+use crate::records::expand::{half_expanded, is_untyped};
 use crate::records::java;
 use crate::records::java::put;
 use crate::records::json::write_string;
@@ -71,6 +71,7 @@ pub(super) fn size(value: &Value<'_>) -> usize {
             .map(|(name, _, value)| name.len() + MEMBER + size(value))
             .sum::<usize>(),
         Value::Document(document) => document.text.as_ref().map_or(OTHERS, |text| text.len()),
+        Value::Json(text) => text.len(),
         _ => OTHERS,
     }
 }
@@ -187,6 +188,10 @@ impl Writer {
                 Ok(())
             }
             (Kind::Int32 | Kind::Int64, Value::Date(_)) => self.bare(out, value),
+            (_, Value::Json(_)) if !self.options.schemas => self.bare(out, value),
+            (Kind::Array(item), Value::List(_)) if !self.options.schemas && is_untyped(item) => {
+                self.bare(out, value)
+            }
             (Kind::Array(item), Value::List(items)) => self.list(out, Some(item), items),
             (Kind::Map(_, item), Value::Map(entries)) if schema.has_number_keys() => {
                 self.pairs(out, item, entries)
@@ -238,6 +243,7 @@ impl Writer {
                 out.push_str(quote);
             }
             Value::String(text) => write_string(out, text),
+            Value::Json(text) => out.push_str(text),
             Value::Buffer(bytes) => write_base64(out, bytes),
             Value::Bytes(bytes) => write_base64(out, bytes),
             Value::Decimal(value) if self.options.decimal_numeric => put(out, value),

@@ -28,7 +28,7 @@ fn write(out: &mut String, value: &Value<'_>, embedded: bool) {
         Value::Decimal(value) => put(out, value),
         Value::Date(millis) => out.push_str(&calendar::header_date(*millis)),
         Value::String(text) if embedded => write_quoted(out, text),
-        Value::String(text) => out.push_str(text),
+        Value::String(text) | Value::Json(text) => out.push_str(text),
         Value::Buffer(bytes) => write_base64(out, bytes, embedded),
         Value::Bytes(bytes) => write_base64(out, bytes, embedded),
         Value::List(items) => {

@@ -1,6 +1,7 @@
 //! StringConverter: whatever Java's `toString` says.
 
 use super::ConversionError;
+use crate::records::expand::is_untyped;
 use crate::records::java;
 use crate::records::java::put;
 use crate::records::types::calendar;
@@ -23,7 +24,7 @@ fn write(out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
         Value::Int64(value) => put(out, value),
         Value::Float32(value) => java::write_float(out, *value),
         Value::Float64(value) => java::write_float(out, *value),
-        Value::String(text) => out.push_str(text),
+        Value::String(text) | Value::Json(text) => out.push_str(text),
         Value::Decimal(value) => put(out, value),
         Value::Date(millis) => out.push_str(&calendar::java_date(*millis)),
         Value::Buffer(_) | Value::Bytes(_) => {
@@ -55,8 +56,9 @@ fn write(out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
         Value::Struct(members) => {
             out.push_str("Struct{");
             let mut first = true;
-            for (name, _, value) in members.members() {
-                if *value == Value::Null {
+            for (name, schema, value) in members.members() {
+                // A null in the exact form of a document is one of its values.
+                if *value == Value::Null && !is_untyped(schema) {
                     continue;
                 }
                 out.push_str(if first { "" } else { "," });

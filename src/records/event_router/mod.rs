@@ -402,7 +402,10 @@ fn expanded<'a>(
         value => return Part { value, ..payload },
     };
     let (schema, value) = match expansion {
-        Expansion::Unchanged => (payload.schema, Value::String(text)),
+        Expansion::Unchanged => {
+            let value = expand::unexpanded(payload.schema.as_deref(), text, forms);
+            (payload.schema, value)
+        }
         Expansion::Expanded(schema, value) => (Some(schema), value),
         Expansion::SchemaOnly(schema) => (schema, Value::String(text)),
     };
@@ -465,7 +468,7 @@ fn envelope<'a>(
         state
             .envelopes
             .exact(route_text(&route), version.flatten(), fields, name)?
-    } else if forms.is_deep {
+    } else if forms.is_reshaped {
         // Not remembered, because the events that fit the shallow form's envelope must keep it.
         envelope::build(layout()?, version.flatten())?
     } else {

@@ -78,7 +78,7 @@ impl Merger {
         let mut nodes = nodes.to_vec();
         nodes.retain(|node| !matches!(node, Node::Null));
         let kind = match nodes.first() {
-            None if self.inference.keep_nulls => Kind::Bytes,
+            None if self.inference.keeps_nulls() => Kind::Bytes,
             None => return Ok(None),
             Some(Node::Object(_)) => return self.object(path, &nodes).map(Some),
             Some(Node::Array(_)) => match self.item(path, &nodes)? {
@@ -105,7 +105,7 @@ impl Merger {
         }
         if items.is_empty() {
             let text = || Arc::new(Schema::optional(Kind::String));
-            return Ok(self.inference.keep_empty_arrays.then(text));
+            return Ok(self.inference.keeps_empty_arrays().then(text));
         }
         let has_objects = items.iter().any(|item| matches!(item, Node::Object(_)));
         let schema = self.schema(path.filter(|_| has_objects), &items)?;

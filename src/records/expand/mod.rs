@@ -4,17 +4,23 @@
 //! This file makes the shallow [`Form`] and notes its defects; `records::forms` chooses the form.
 
 mod deep;
+mod exact;
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
+
+pub(super) use exact::is_untyped;
 
 use super::draft::Part;
 use super::json::{Members, Node};
 use super::schema::{Field, Kind, Schema};
 use super::value::{Struct, Value, fits};
-use super::{json, names};
+use super::{java, json, names};
 use crate::avro::Digits;
-use crate::config::{Expand, NameAdjustment};
+use crate::config::{Converter, EmptyMembers, Expand, FailureMode, NameAdjustment};
+
+const JSON_SCHEMA: &str = "io.debezium.data.Json";
 
 /// How the items of an array get their one schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +29,37 @@ pub(crate) enum Form {
     Shallow,
     /// Objects are merged at every depth, and mixed numbers are widened.
     Deep,
+    /// They get none: every value is as in the document. Only a converter that writes no schema takes this form.
+    Exact,
+}
+
+/// What the value converter must get of a document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    /// Whatever the inferred schema holds, as in Debezium.
+    Lossy,
+    /// Every value but null members and empty arrays.
+    Schema,
+    /// Every value, as JSON without a schema.
+    Json,
+    /// Every value, as `StringConverter` prints it. A document that stays text has them all.
+    Text,
+}
+
+impl Target {
+    pub(super) fn of(converter: &Converter, failure: FailureMode) -> Self {
+        match converter {
+            Converter::BinaryData(Some(delegate)) => Self::of(delegate, failure),
+            Converter::Json(json) if !json.schemas => Self::Json,
+            Converter::String => Self::Text,
+            _ if failure == FailureMode::Fail => Self::Schema,
+            _ => Self::Lossy,
+        }
+    }
+
+    pub(super) fn is_schemaless(self) -> bool {
+        matches!(self, Self::Json | Self::Text)
+    }
 }
 
 /// What is wrong with a document's shallow form, from the least to the worst.
@@ -40,17 +77,22 @@ pub(super) enum Defect {
 pub(super) struct Forms {
     /// A document keeps its shallow form if the deep one is no better.
     pub(super) wanted: Form,
+    pub(super) target: Target,
     pub(super) defect: Option<Defect>,
-    /// A document has its deep form.
-    pub(super) is_deep: bool,
+    /// A document has another form than the shallow one.
+    pub(super) is_reshaped: bool,
+    /// Debezium would lose a value of a document, or would not expand it.
+    pub(super) is_incomplete: bool,
 }
 
 impl Forms {
-    pub(super) fn new(wanted: Form) -> Self {
+    pub(super) fn new(target: Target) -> Self {
         Self {
-            wanted,
+            wanted: Form::Shallow,
+            target,
             defect: None,
-            is_deep: false,
+            is_reshaped: false,
+            is_incomplete: false,
         }
     }
 }
@@ -58,16 +100,34 @@ impl Forms {
 /// How a value differs from its document.
 #[derive(Debug, Default)]
 struct Loss {
-    /// A null member that is left out does not count.
+    /// Null members and empty arrays do not count.
     is_altered: bool,
-    /// A member is left out, and no option says so.
+    /// A member is left out that the options give a field.
     lacks_member: bool,
+    omitted_nulls: usize,
+    omitted_empty_arrays: usize,
+    /// `StringConverter` leaves these out too.
+    nulls_with_fields: usize,
+}
+
+impl Loss {
+    /// Whether the value lacks something that `target` must get.
+    fn matters(&self, inference: Inference, target: Target) -> bool {
+        let nulls = match target {
+            Target::Lossy | Target::Schema => return self.is_altered,
+            Target::Json => self.omitted_nulls,
+            Target::Text => self.omitted_nulls + self.nulls_with_fields,
+        };
+        self.is_altered
+            || (nulls > 0 && inference.nulls != EmptyMembers::Dropped)
+            || (self.omitted_empty_arrays > 0 && inference.empty_arrays != EmptyMembers::Dropped)
+    }
 }
 
 /// What became of a payload.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Expansion<'t> {
-    /// A struct, with its schema.
+    /// A struct with its schema. In the exact form, it can be an array too.
     Expanded(Arc<Schema>, Value<'t>),
     /// The text stays, with its schema.
     Unchanged,
@@ -107,8 +167,8 @@ impl Expansion<'_> {
 #[derive(Debug, Default)]
 pub(super) struct LastSchema(Option<Arc<Schema>>);
 
-/// Expands the text of the column `name`. Sets `altered` if the result is not the same document;
-/// a null member that is left out does not count.
+/// Expands the text of the column `name`. Sets `altered` if the result lacks something that the [`Target`]
+/// must get.
 pub(super) fn expand<'t>(
     options: &Expand,
     name: &str,
@@ -124,12 +184,12 @@ pub(super) fn expand<'t>(
 /// Decodes the content of a logical message; the root has no name. `None` where the connector
 /// would fail.
 pub(super) fn decode(
-    include_nulls: bool,
+    nulls: EmptyMembers,
     text: &str,
     forms: &mut Forms,
     altered: &mut bool,
 ) -> Option<Struct<'static>> {
-    let inference = Inference::of_messages(include_nulls);
+    let inference = Inference::of_messages(nulls);
     let last = &mut LastSchema::default();
     match in_wanted_form(inference, None, last, text, forms, altered).into_owned() {
         Expansion::Expanded(_, Value::Struct(members)) => Some(members),
@@ -137,19 +197,76 @@ pub(super) fn decode(
     }
 }
 
+/// The value of a payload that was not expanded. Without a schema, the number, string, boolean or null of a JSON
+/// column is written as such, and not as a string that contains it.
+pub(super) fn unexpanded<'t>(
+    schema: Option<&Schema>,
+    text: Cow<'t, str>,
+    forms: &mut Forms,
+) -> Value<'t> {
+    let is_json_column = schema.is_some_and(|schema| schema.name.as_deref() == Some(JSON_SCHEMA));
+    if forms.target == Target::Json && is_json_column && !is_container(&text) && is_json(&text) {
+        forms.is_incomplete = true;
+        return Value::Json(text);
+    }
+    Value::String(text)
+}
+
+/// `path` is `None` for a logical message.
 fn in_wanted_form<'t>(
-    inference: Inference,
+    mut inference: Inference,
     path: Option<&str>,
     last: &mut LastSchema,
     text: &'t str,
     forms: &mut Forms,
     altered: &mut bool,
 ) -> Expansion<'t> {
+    let target = forms.target;
+    let mut preparation = Preparation {
+        drops_outer_nulls: path.is_none() && !inference.keeps_nulls(),
+        field_names: NameAdjustment::None,
+        has_renamed: false,
+    };
+    if target != Target::Lossy {
+        preparation.field_names = inference.field_names;
+        inference.field_names = NameAdjustment::None;
+    }
+    if forms.wanted == Form::Exact {
+        if !is_container(text) {
+            return Expansion::Unchanged;
+        }
+        let exact = match json::parse_with_long_numbers(text) {
+            Ok((node, None)) => exact::expand(inference, preparation.apply(node)),
+            _ if is_json(text) => exact::verbatim(text),
+            _ => return Expansion::Unchanged,
+        };
+        forms.is_reshaped = true;
+        return Expansion::Expanded(exact.schema, exact.value);
+    }
     let Some((node, mut loss)) = parse(text) else {
+        // The text begins with a blank, or exceeds a limit of the parser.
+        if is_container(text) && is_json(text) {
+            forms.is_incomplete = true;
+            *altered |= match target {
+                Target::Lossy | Target::Schema => text.starts_with(['{', '[']),
+                Target::Json => true,
+                Target::Text => false,
+            };
+        }
         return Expansion::Unchanged;
     };
+    let node = preparation.apply(node);
     let (shallow, defect) = shallow_form(inference, path, last, node, &mut loss);
+    let is_altered = match &shallow {
+        Expansion::Expanded(..) => loss.matters(inference, target),
+        Expansion::Unchanged => target != Target::Text,
+        Expansion::SchemaOnly(None) => target == Target::Json,
+        // Only `StringConverter` accepts it.
+        Expansion::SchemaOnly(Some(_)) => false,
+    };
     forms.defect = forms.defect.max(defect);
+    forms.is_incomplete |=
+        is_altered || preparation.has_renamed || !matches!(shallow, Expansion::Expanded(..));
     if forms.wanted == Form::Deep
         && defect.is_some()
         && let Some((node, mut loss)) = parse(text)
@@ -158,18 +275,72 @@ fn in_wanted_form<'t>(
             Expansion::Expanded(_, value) if defect == Some(Defect::LostMember) => Some(value),
             _ => None,
         };
+        let node = preparation.apply(node);
         if let Some((schema, value)) = deep::expand(inference, path, node, incomplete, &mut loss) {
-            forms.is_deep = true;
-            *altered |= loss.is_altered;
+            forms.is_reshaped = true;
+            *altered |= loss.matters(inference, target);
             return Expansion::Expanded(schema, value);
         }
     }
-    *altered |= match shallow {
-        Expansion::Expanded(..) => loss.is_altered,
-        Expansion::Unchanged => true,
-        Expansion::SchemaOnly(_) => false,
-    };
+    *altered |= is_altered;
     shallow
+}
+
+/// What happens to a parsed document before it gets a form.
+struct Preparation {
+    /// The outer members of a logical message stand for columns, and are no part of its payload.
+    drops_outer_nulls: bool,
+    /// Debezium adjusts only the names in the schema, and then finds no values for them.
+    field_names: NameAdjustment,
+    has_renamed: bool,
+}
+
+impl Preparation {
+    fn apply<'t>(&mut self, mut node: Node<'t>) -> Node<'t> {
+        if self.drops_outer_nulls
+            && let Node::Object(members) = &mut node
+        {
+            members.retain(|(_, member)| !matches!(member, Node::Null));
+        }
+        if self.field_names != NameAdjustment::None {
+            self.adjust_names(&mut node);
+        }
+        node
+    }
+
+    /// A member keeps its name if another one has the adjusted name.
+    fn adjust_names(&mut self, node: &mut Node<'_>) {
+        match node {
+            Node::Array(items) => {
+                for item in items {
+                    self.adjust_names(item);
+                }
+            }
+            Node::Object(members) => {
+                let mut taken: HashSet<String> =
+                    members.iter().map(|(name, _)| name.to_string()).collect();
+                for (name, member) in members {
+                    self.adjust_names(member);
+                    let adjusted = names::field_name(self.field_names, name);
+                    self.has_renamed |= adjusted != **name;
+                    if !taken.contains(&adjusted) {
+                        taken.insert(adjusted.clone());
+                        *name = Cow::Owned(adjusted);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn is_container(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '['])
+}
+
+/// This test has no limits on depth or digits.
+fn is_json(text: &str) -> bool {
+    serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
 }
 
 fn parse(text: &str) -> Option<(Node<'_>, Loss)> {
@@ -179,7 +350,7 @@ fn parse(text: &str) -> Option<(Node<'_>, Loss)> {
     let (node, reason) = json::parse_checked(text).ok()?;
     let loss = Loss {
         is_altered: reason.is_some(),
-        lacks_member: false,
+        ..Loss::default()
     };
     Some((node, loss))
 }
@@ -223,8 +394,8 @@ struct DoesNotFit;
 /// The options of expansion.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Inference {
-    keep_nulls: bool,
-    keep_empty_arrays: bool,
+    nulls: EmptyMembers,
+    empty_arrays: EmptyMembers,
     pub(super) field_names: NameAdjustment,
     widens_numbers: bool,
 }
@@ -232,27 +403,35 @@ pub(super) struct Inference {
 impl Inference {
     pub(super) fn of(options: &Expand) -> Self {
         Self {
-            keep_nulls: options.keep_nulls,
-            keep_empty_arrays: options.keep_empty_arrays,
+            nulls: options.nulls,
+            empty_arrays: options.empty_arrays,
             field_names: options.field_names,
             widens_numbers: false,
         }
     }
 
-    pub(super) fn of_messages(include_nulls: bool) -> Self {
+    pub(super) fn of_messages(nulls: EmptyMembers) -> Self {
         Self {
-            keep_nulls: include_nulls,
-            keep_empty_arrays: false,
+            nulls,
+            empty_arrays: EmptyMembers::Unset,
             field_names: NameAdjustment::None,
             widens_numbers: false,
         }
     }
 
+    fn keeps_nulls(&self) -> bool {
+        self.nulls == EmptyMembers::Kept
+    }
+
+    fn keeps_empty_arrays(&self) -> bool {
+        self.empty_arrays == EmptyMembers::Kept
+    }
+
     /// Whether a member with this value gets a field.
     fn keeps(&self, node: &Node<'_>) -> bool {
         match node {
-            Node::Null => self.keep_nulls,
-            Node::Array(items) => self.keep_empty_arrays || !items.is_empty(),
+            Node::Null => self.keeps_nulls(),
+            Node::Array(items) => self.keeps_empty_arrays() || !items.is_empty(),
             _ => true,
         }
     }
@@ -285,9 +464,9 @@ impl Inference {
                 | (Node::Int(_), Kind::Int32)
                 | (Node::Long(_), Kind::Int64)
                 | (Node::Double(_) | Node::BigInteger(_), Kind::Float64) => true,
-                (Node::Null, Kind::Bytes) => self.keep_nulls,
+                (Node::Null, Kind::Bytes) => self.keeps_nulls(),
                 (Node::Array(items), Kind::Array(item)) if items.is_empty() => {
-                    self.keep_empty_arrays && item.kind == Kind::String
+                    self.keeps_empty_arrays() && item.kind == Kind::String
                 }
                 (Node::Array(items), Kind::Array(item)) => sample(items).is_ok_and(|sample| {
                     let objects = matches!(sample, Node::Object(_));
@@ -334,9 +513,9 @@ impl Inference {
             Node::Int(_) => scalar(Kind::Int32),
             Node::Long(_) => scalar(Kind::Int64),
             Node::Double(_) | Node::BigInteger(_) => scalar(Kind::Float64),
-            Node::Null if self.keep_nulls => scalar(Kind::Bytes),
+            Node::Null if self.keeps_nulls() => scalar(Kind::Bytes),
             Node::Null => Ok(None),
-            Node::Array(items) if items.is_empty() && self.keep_empty_arrays => {
+            Node::Array(items) if items.is_empty() && self.keeps_empty_arrays() => {
                 let item = Arc::new(Schema::optional(Kind::String));
                 scalar(Kind::Array(item))
             }
@@ -422,7 +601,9 @@ impl Inference {
         match (known, other) {
             (Kind::Bytes, other) => *other != Kind::Bytes,
             (Kind::Array(known), Kind::Array(other)) => {
-                self.keep_empty_arrays && known.kind == Kind::String && other.kind != Kind::String
+                self.keeps_empty_arrays()
+                    && known.kind == Kind::String
+                    && other.kind != Kind::String
             }
             _ => false,
         }
@@ -497,6 +678,7 @@ impl Inference {
         };
         let mut values = Vec::with_capacity(fields.len());
         let mut next = 0;
+        let mut without_field = members.len();
         for field in fields {
             // Fields come in the document's order, unless schemas were merged.
             let is_it = |(name, _): &(Cow<'t, str>, Node<'t>)| **name == *field.name;
@@ -507,6 +689,8 @@ impl Inference {
                 match found.and_then(|at| members.get_mut(at).zip(Some(at))) {
                     Some(((_, node), at)) => {
                         next = at + 1;
+                        without_field -= 1;
+                        loss.nulls_with_fields += usize::from(matches!(node, Node::Null));
                         // Names of fields are distinct, so nobody asks for it again.
                         self.value(std::mem::replace(node, Node::Null), &field.schema, loss)?
                     }
@@ -515,11 +699,15 @@ impl Inference {
             );
         }
         for (_, left) in &members {
-            if !matches!(left, Node::Null) {
-                loss.is_altered = true;
-                loss.lacks_member |= self.keeps(left);
+            match left {
+                Node::Null => continue,
+                Node::Array(items) if items.is_empty() => loss.omitted_empty_arrays += 1,
+                _ => loss.is_altered = true,
             }
+            loss.lacks_member |= self.keeps(left);
+            without_field -= 1;
         }
+        loss.omitted_nulls += without_field;
         Ok(Value::Struct(Struct {
             schema: Arc::clone(schema),
             values,
@@ -544,8 +732,17 @@ fn has_required_object(schema: &Schema) -> bool {
 
 /// Whether `number` prints as another number than `text`. A double keeps any 15 digits.
 fn is_rounded(text: &str, number: f64) -> bool {
-    (text.len() > 16 || !number.is_normal())
-        && !Digits::parse(text).is_some_and(|digits| digits.equals(&format!("{number:e}")))
+    if text.len() <= 16 && number.is_normal() {
+        return false;
+    }
+    let mut printed = String::new();
+    if number.is_subnormal() {
+        java::write_float(&mut printed, number);
+    } else {
+        // The same digits as Java's, but quicker.
+        printed = serde_json::to_string(&number).unwrap_or_default();
+    }
+    !Digits::parse(text).is_some_and(|digits| digits.equals(&printed))
 }
 
 /// The first item that is not null. All others must be of its kind, numbers of its very type.

@@ -1,4 +1,4 @@
-//! The shallow form of documents. `records::tests::forms` has the deep one.
+//! The shallow form of documents. `records::tests::forms` has the other ones.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -7,8 +7,8 @@ use super::*;
 
 fn options() -> Expand {
     Expand {
-        keep_nulls: false,
-        keep_empty_arrays: false,
+        nulls: EmptyMembers::Unset,
+        empty_arrays: EmptyMembers::Unset,
         field_names: NameAdjustment::None,
     }
 }
@@ -19,7 +19,7 @@ fn expand<'t>(options: &Expand, name: &str, last: &mut LastSchema, text: &'t str
         name,
         last,
         text,
-        &mut Forms::new(Form::Shallow),
+        &mut Forms::new(Target::Lossy),
         &mut false,
     )
 }
@@ -44,8 +44,8 @@ fn nulls_and_empty_arrays_are_left_out_unless_kept() {
     let document = "{\"a\": null, \"b\": []}";
     assert!(schema_text(&options(), document).contains("\"fields\":[]"));
     let kept = Expand {
-        keep_nulls: true,
-        keep_empty_arrays: true,
+        nulls: EmptyMembers::Kept,
+        empty_arrays: EmptyMembers::Kept,
         ..options()
     };
     let text = schema_text(&kept, document);
@@ -56,7 +56,7 @@ fn nulls_and_empty_arrays_are_left_out_unless_kept() {
 #[test]
 fn a_kept_empty_array_takes_the_type_of_a_later_one() {
     let kept = Expand {
-        keep_empty_arrays: true,
+        empty_arrays: EmptyMembers::Kept,
         ..options()
     };
     let document = "{\"rows\": [{\"tags\": []}, {\"tags\": [{\"k\": 1}]}, {\"tags\": []}]}";
@@ -122,7 +122,7 @@ fn dropped_and_altered_values_are_reported() {
             "payload",
             &mut LastSchema::default(),
             text,
-            &mut Forms::new(Form::Shallow),
+            &mut Forms::new(Target::Lossy),
             &mut altered,
         );
         altered
@@ -130,7 +130,6 @@ fn dropped_and_altered_values_are_reported() {
     assert!(altered(NameAdjustment::Avro, r#"{"order-id": 1}"#));
     for text in [
         r#"{"l": [{"item": {"sku": "a"}}, {"item": {"sku": "b", "size": "XL"}}]}"#,
-        r#"{"tags": []}"#,
         r#"{"prices": [10, 9.99]}"#,
         r#"{"n": 12345678901234567.89}"#,
         r#"{"n": 1e400}"#,
@@ -143,6 +142,7 @@ fn dropped_and_altered_values_are_reported() {
     for text in [
         r#"{"order-id": 1, "a": null, "l": [{"a": 1}, {"b": [2, null]}]} "#,
         r#"{"n": [129.90, 0.0, 0.30000000000000004, 1.500000000000000000000, 1E23]}"#,
+        r#"{"tags": []}"#,
         "not JSON",
     ] {
         assert!(!altered(NameAdjustment::None, text), "{text}");
@@ -151,7 +151,14 @@ fn dropped_and_altered_values_are_reported() {
 
 #[test]
 fn messages_must_be_objects() {
-    let decode = |text| decode(false, text, &mut Forms::new(Form::Deep), &mut false);
+    let decode = |text| {
+        decode(
+            EmptyMembers::Unset,
+            text,
+            &mut Forms::new(Target::Lossy),
+            &mut false,
+        )
+    };
     assert!(decode("{}").is_some());
     for text in ["", "hello", "[]", "[1]", "{\"a\": 1"] {
         assert!(decode(text).is_none(), "{text}");
@@ -183,12 +190,12 @@ proptest! {
     #[test]
     fn documents_before_change_nothing(
         documents in vec(document(), 1..8),
-        keep_nulls: bool,
-        keep_empty_arrays: bool,
+        nulls in prop::sample::select(vec![EmptyMembers::Unset, EmptyMembers::Kept]),
+        empty_arrays in prop::sample::select(vec![EmptyMembers::Unset, EmptyMembers::Kept]),
         avro: bool,
     ) {
         let field_names = if avro { NameAdjustment::Avro } else { NameAdjustment::None };
-        let options = Expand { keep_nulls, keep_empty_arrays, field_names };
+        let options = Expand { nulls, empty_arrays, field_names };
         let mut last = LastSchema::default();
         for text in &documents {
             let fresh = expand(&options, "payload", &mut LastSchema::default(), text);

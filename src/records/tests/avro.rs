@@ -18,6 +18,7 @@ const LATEST: [(&str, &str); 5] = [
 /// The commit time of [`change`].
 const NOW_MS: i64 = 1_700_000_000_123;
 const TOMBSTONE: &str = "tombstone";
+const WARN: (&str, &str) = ("event.converting.failure.handling.mode", "warn");
 
 struct Writer {
     builder: RecordBuilder,
@@ -53,8 +54,7 @@ impl Writer {
         let parsed = || Schema::parse(schema, &[]).unwrap();
         if self.schema != schema {
             schema.clone_into(&mut self.schema);
-            self.builder.avro =
-                super::super::AvroWriters::new(&self.builder.connector.routing.converters);
+            self.builder.avro = super::super::AvroWriters::new(&self.builder.connector);
         }
         let converted = self.builder.convert(item, NOW_MS);
         let Conversion::Record(record, pending) = converted.map_err(|poison| poison.reason)? else {
@@ -87,11 +87,11 @@ impl Writer {
         ))
     }
 
-    /// Like [`Self::row`], with the payload `1` and this type and text in column `n`.
+    /// Like [`Self::row`], with the payload `null` and this type and text in column `n`.
     fn column(&mut self, schema: &str, pg_type: &str, text: &str) -> Result<String, String> {
         let mut facts = facts();
         facts.columns[5].pg_type = type_named(pg_type);
-        self.snapshot_row(schema, &facts, &["1", "o", "k", "1", "7", text])
+        self.snapshot_row(schema, &facts, &["1", "o", "k", "null", "7", text])
     }
 
     fn snapshot_row(
@@ -235,8 +235,38 @@ fn only_missing_members_take_defaults() {
 }
 
 #[test]
+fn a_value_that_the_schema_cannot_hold_is_poison_by_default() {
+    let schema = record(
+        "R",
+        r#"{"name":"f","type":"float"},{"name":"d","type":"double"}"#,
+    );
+    let kept = r#"{"f":0.1,"d":0.30000000000000004}"#;
+    let mut strict = Writer::new(&[]);
+    let mut warning = Writer::new(&[WARN]);
+    let mut skipping = Writer::new(&[(WARN.0, "skip")]);
+    for (payload, reason) in [
+        (kept.replace('}', r#","secret":"secret"}"#), "lacks a field"),
+        (kept.replace('}', r#","secret":{}}"#), "lacks a field"),
+        (kept.replace("0.1", "0.100000001"), "more digits"),
+        (kept.replace("04}", "0401}"), "more digits"),
+    ] {
+        let error = strict.row(&schema, &payload).unwrap_err();
+        assert!(
+            error.contains(reason) && !error.contains("secret"),
+            "{error}"
+        );
+        assert_eq!(warning.row(&schema, &payload).as_deref(), Ok(kept));
+        assert_eq!(skipping.row(&schema, &payload).as_deref(), Ok(kept));
+    }
+    assert_eq!(warning.builder.take_losses()[0], ("omitted_field", 4));
+    assert_eq!(skipping.builder.take_losses()[0], ("omitted_field", 0));
+    let without_values = kept.replace('}', r#","note":null,"tags":[]}"#);
+    assert_eq!(strict.row(&schema, &without_values).as_deref(), Ok(kept));
+}
+
+#[test]
 fn numbers_are_exact_or_rejected() {
-    Writer::new(&[]).check(
+    Writer::new(&[WARN]).check(
         r#"
         {"type":"array","items":"double"} | [10,9.99]      | [10.0,9.99]
         {"type":"array","items":"long"}   | [1,5000000000] | =
@@ -333,7 +363,7 @@ fn text_is_never_taken_for_the_bytes_of_a_logical_type() {
 
 #[test]
 fn a_union_takes_the_branch_that_holds_the_value() {
-    Writer::new(&[]).check(
+    Writer::new(&[WARN]).check(
         r#"
         ["float","long"]    | 16777217             | =
         ["int","double"]    | 5000000000           | 5000000000.0
@@ -376,7 +406,7 @@ fn a_branch_that_omits_members_must_have_the_most_fields_for_them() {
     let extended = r#"{"id":1,"reason":"r","x":1}"#;
     let kept = r#"{"id":1,"reason":"r"}"#;
     let items = list(&flat);
-    Writer::new(&[]).check(&format!(
+    Writer::new(&[WARN]).check(&format!(
         r#"
         {flat}   | {unknown}            | !f.total: a required field is missing; another branch
         {flat}   | {extended}           | {kept}
@@ -400,7 +430,7 @@ fn a_branch_that_omits_members_must_have_the_most_fields_for_them() {
 
 #[test]
 fn a_union_rounds_a_number_or_gives_it_a_unit_only_if_no_branch_holds_it_as_it_is() {
-    Writer::new(&[]).check(
+    Writer::new(&[WARN]).check(
         r#"
         ["null",DECIMAL,"float"] | 1234567.89            | =
         ["float",DECIMAL]        | 0.1                   | 0.10
@@ -423,8 +453,12 @@ fn names_are_adjusted_for_fields_but_not_for_map_keys() {
         {"type":"record","name":"R","fields":[{"name":"a_b","type":"int"}]} | {"a-b":1,"a_b":2} | {"a_b":2}
         MAP | {"en-US":"hat"} | =
     "#;
-    Writer::new(&[("transforms.outbox.field.name.adjustment.mode", "avro")]).check(table);
-    Writer::new(&[("value.converter.scrub.invalid.names", "true")]).check(table);
+    Writer::new(&[
+        WARN,
+        ("transforms.outbox.field.name.adjustment.mode", "avro"),
+    ])
+    .check(table);
+    Writer::new(&[WARN, ("value.converter.scrub.invalid.names", "true")]).check(table);
 }
 
 #[test]
@@ -502,7 +536,7 @@ fn transforms_of_fields_lose_nothing() {
                 .split(',')
                 .any(|alias| name.split('.').nth(1) == Some(alias))
         });
-        properties.push(("transforms", chain));
+        properties.extend([("transforms", chain), WARN]);
         Writer::new(&properties)
     };
     let payload = r#"{"price":9.5,"meta":{"a":1},"tags":[],"amount":5}"#;
@@ -565,14 +599,11 @@ fn a_logical_message_loses_nothing() {
     );
     let written = Writer::new(&chain).item(&schema, &message);
     assert_eq!(written.as_deref(), Ok(r#"{"f":[]}"#));
-    let mut inferring = builder(&chain);
-    assert!(inferring.record_of(&message, NOW_MS).is_ok());
-    assert_eq!(inferring.take_losses()[1], ("json_expansion", 1));
 }
 
 #[test]
 fn a_number_that_jsonb_prints_without_its_exponent_is_accepted() {
-    let mut writer = Writer::new(&[]);
+    let mut writer = Writer::new(&[WARN]);
     for (schema, written, printed) in [
         (
             r#""double""#,
@@ -608,7 +639,10 @@ fn the_namespace_selects_the_record_of_a_union() {
         record("v2.Paid", &wider)
     );
     let row = |name: &str, payload: &str| {
-        let mut writer = transforming("SetSchemaMetadata", &[("transforms.t.schema.name", name)]);
+        let mut writer = transforming(
+            "SetSchemaMetadata",
+            &[("transforms.t.schema.name", name), WARN],
+        );
         writer.row(&union, payload)
     };
     let short = r#"{"amount":5}"#;
@@ -657,6 +691,7 @@ fn modes_that_drop_digits_do_not_alter_envelope_columns() {
                 "transforms.outbox.table.fields.additional.placement",
                 "n:envelope",
             ),
+            WARN,
             ("decimal.handling.mode", "double"),
             ("time.precision.mode", "connect"),
         ]);
@@ -868,7 +903,7 @@ fn null_stays_null(not_null: bool) {
         ("transforms.t.schema.name", "Value"),
     ];
     let mut writer = transforming("SetSchemaMetadata", &properties);
-    let found = writer.snapshot_row(&schema, &facts, &["1", "o", "k", "1"]);
+    let found = writer.snapshot_row(&schema, &facts, &["1", "o", "k", "null"]);
     assert_eq!(found.as_deref(), Ok(r#"{"p":null}"#));
 }
 
@@ -932,6 +967,7 @@ fn a_moved_field_is_not_filled_by_a_member_with_the_same_adjusted_name() {
     let mut writer = transforming(
         "HeaderFrom",
         &[
+            WARN,
             ("transforms.t.fields", "card_no"),
             ("transforms.t.headers", "h"),
             ("transforms.t.operation", "move"),
@@ -945,7 +981,7 @@ fn a_moved_field_is_not_filled_by_a_member_with_the_same_adjusted_name() {
 
 #[test]
 fn omitted_fields_do_not_use_up_the_requests_for_rejected_events() {
-    let mut builder = Writer::new(&[]).builder;
+    let mut builder = Writer::new(&[WARN]).builder;
     let relation = relation();
     let mut write = |symbols: &str, payload: &str, now_ms: i64| {
         let kind = format!(r#"{{"type":"enum","name":"E","symbols":{symbols}}}"#);

@@ -8,7 +8,8 @@ use proptest::test_runner::RngSeed;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::avro::{Registered, Schema};
+use crate::avro::{Digits, Registered, Schema};
+use crate::records::json::{Node, parse_with_long_numbers};
 use crate::records::{Conversion, Form};
 
 type Properties<'p> = &'p [(&'p str, &'p str)];
@@ -27,6 +28,7 @@ const ENVELOPE: (&str, &str) = (
     "transforms.outbox.table.fields.additional.placement",
     "aggregateid:envelope",
 );
+const WARN: (&str, &str) = ("event.converting.failure.handling.mode", "warn");
 const VERSION: (&str, &str) = ("transforms.outbox.table.field.event.schema.version", "p");
 
 const OPTIONS: &str = r#"{"items":[{"opt":{"size":"L"}},{"opt":{"color":"red"}}]}"#;
@@ -35,6 +37,8 @@ const ALL_OPTIONS: &str =
 const FIRST_OPTION: &str = r#"{"items":[{"opt":{"size":"L"}},{"opt":{"size":null}}]}"#;
 const PRICES: &str = r#"{"items":[{"price":9.99},{"price":10}]}"#;
 const DOUBLE_PRICES: &str = r#"{"items":[{"price":9.99},{"price":10.0}]}"#;
+const UNINFERABLE: &str =
+    r#"{"roles":[],"nickname":null,"amount":1.000000000000000001,"prices":[10,9.99]}"#;
 
 struct Source {
     builder: RecordBuilder,
@@ -67,8 +71,7 @@ impl Source {
 
     fn item(&mut self, form: Option<Form>, item: &Item<'_>) -> Result<String, String> {
         // Each event asks the registry, which is what reveals its schema.
-        self.builder.avro =
-            super::super::AvroWriters::new(&self.builder.connector.routing.converters);
+        self.builder.avro = super::super::AvroWriters::new(&self.builder.connector);
         let converted = self.builder.convert_with(item, form, 0);
         let Conversion::Record(record, pending) = converted.map_err(|poison| poison.reason)? else {
             panic!("a record was expected")
@@ -113,6 +116,111 @@ fn lossy(value: &str) -> (String, bool) {
     (value.to_owned(), true)
 }
 
+/// The payload of JSON with a schema.
+fn payload_of(value: &str) -> &str {
+    let (_, payload) = value.rsplit_once(r#"},"payload":"#).unwrap();
+    payload.strip_suffix('}').unwrap()
+}
+
+#[test]
+fn without_a_schema_a_record_has_every_value() {
+    let long_number = format!(r#"{{"n":1{}}}"#, "0".repeat(2000));
+    for mode in ["fail", "warn"] {
+        let mut source = Source::new(&[JSON, NO_SCHEMAS, (WARN.0, mode)]);
+        for payload in [
+            UNINFERABLE,
+            &long_number,
+            r#"{"prices":[10,9.99]}"#,
+            r#"{"l":[{"n":0.5},{"n":"x"},[[],null]],"":1e400}"#,
+            r#"{"s":"\ud800"}"#,
+            "[]",
+            "[1,2]",
+            "12345678901234567890",
+            "null",
+        ] {
+            assert_eq!(source.outcome(payload), whole(payload));
+        }
+        assert_eq!(source.outcome(r#" {"a": 1.50}"#), whole(r#"{"a":1.5}"#));
+        assert_eq!(source.outcome("{} x"), whole(r#""{} x""#));
+    }
+    assert_eq!(
+        Source::new(&[]).value(UNINFERABLE).as_deref(),
+        Ok("Struct{roles=[],nickname=null,amount=1.000000000000000001,prices=[10, 9.99]}")
+    );
+}
+
+#[test]
+fn explicit_options_drop_only_what_they_name() {
+    for (option, dropped) in [
+        (
+            "transforms.outbox.table.json.payload.null.behavior",
+            r#""nickname":null,"#,
+        ),
+        (
+            "transforms.outbox.table.json.payload.empty.array.behavior",
+            r#""roles":[],"#,
+        ),
+    ] {
+        let mut source = Source::new(&[JSON, NO_SCHEMAS, (option, "ignore")]);
+        assert_eq!(
+            source.value(UNINFERABLE),
+            Ok(UNINFERABLE.replace(dropped, ""))
+        );
+    }
+}
+
+#[test]
+fn envelopes_and_transforms_keep_every_value() {
+    let mut source = Source::new(&[JSON, NO_SCHEMAS, ENVELOPE, VERSION]);
+    for payload in [UNINFERABLE, "[]"] {
+        let expected = format!(r#"{{"payload":{payload},"aggregateid":"k"}}"#);
+        assert_eq!(source.value(payload), Ok(expected));
+    }
+    let mut source = Source::new(&[
+        JSON,
+        NO_SCHEMAS,
+        ("transforms", "outbox,t"),
+        (
+            "transforms.t.type",
+            "org.apache.kafka.connect.transforms.ReplaceField$Value",
+        ),
+        ("transforms.t.renames", "prices:costs"),
+    ]);
+    assert_eq!(
+        source.value(UNINFERABLE),
+        Ok(UNINFERABLE.replace("prices", "costs"))
+    );
+}
+
+#[test]
+fn with_a_schema_a_value_is_held_or_poison() {
+    let adjusted = ("transforms.outbox.field.name.adjustment.mode", "avro");
+    let mut strict = Source::new(&[JSON, adjusted]);
+    for (payload, expected) in [
+        (r#"{"roles":[],"nickname":null,"n":1}"#, r#"{"n":1}"#),
+        (r#"{"prices":[10,9.99]}"#, r#"{"prices":[10.0,9.99]}"#),
+        (r#"{"order-id":1}"#, r#"{"order_id":1}"#),
+    ] {
+        assert_eq!(payload_of(&strict.value(payload).unwrap()), expected);
+    }
+    for (payload, altered) in [
+        (r#"{"n":7.000000000000000001}"#, r#"{"n":7.0}"#),
+        (r#"{"l":[7,true]}"#, r#""{\"l\":[7,true]}""#),
+    ] {
+        for converter in [&[JSON][..], &AVRO] {
+            let reason = Source::new(converter).value(payload).unwrap_err();
+            assert!(
+                reason.contains("cannot be converted") && !reason.contains('7'),
+                "{reason}"
+            );
+        }
+        for mode in ["warn", "skip"] {
+            let (value, is_counted) = Source::new(&[JSON, (WARN.0, mode)]).outcome(payload);
+            assert_eq!((payload_of(&value), is_counted), (altered, mode == "warn"));
+        }
+    }
+}
+
 #[test]
 fn objects_are_merged_at_every_depth_and_numbers_are_widened() {
     let mut source = Source::new(&[JSON, NO_SCHEMAS]);
@@ -151,7 +259,7 @@ fn objects_are_merged_at_every_depth_and_numbers_are_widened() {
 
 #[test]
 fn a_number_that_a_double_would_alter_or_a_conflict_stays_poison() {
-    let mut source = Source::new(&[JSON, NO_SCHEMAS]);
+    let mut source = Source::new(&[JSON]);
     // A double holds 2⁶⁰, but prints other digits.
     for other in [
         "9007199254740993",
@@ -172,7 +280,7 @@ fn only_a_member_whose_types_conflict_is_still_left_out() {
     let expected =
         r#"{"l":[{"o":{"a":1,"c":null}},{"o":{"a":null,"c":true}},{"o":{"a":null,"c":null}}]}"#;
     assert_eq!(
-        Source::new(&[JSON, NO_SCHEMAS]).outcome(payload),
+        Source::new(&[AVRO[0], AVRO[1], WARN]).outcome(payload),
         lossy(expected)
     );
 }
@@ -180,8 +288,8 @@ fn only_a_member_whose_types_conflict_is_still_left_out() {
 #[test]
 fn a_document_that_is_delivered_as_text_stays_text() {
     assert_eq!(Source::new(&[]).value(PRICES).as_deref(), Ok(PRICES));
-    let mixed = Source::new(&[JSON, NO_SCHEMAS]).value(r#"{"l":[10,9.99]}"#);
-    assert_eq!(mixed.as_deref(), Ok(r#""{\"l\":[10,9.99]}""#));
+    let mixed = Source::new(&[JSON, WARN]).value(r#"{"l":[10,9.99]}"#);
+    assert_eq!(payload_of(&mixed.unwrap()), r#""{\"l\":[10,9.99]}""#);
 }
 
 #[test]
@@ -202,7 +310,7 @@ fn a_schema_version_keeps_the_envelope_of_the_shallow_form() {
 
 #[test]
 fn the_other_form_replaces_one_that_avro_or_the_registry_rejects() {
-    let mut source = Source::new(&AVRO);
+    let mut source = Source::new(&[AVRO[0], AVRO[1], WARN]);
     assert_eq!(source.outcome(OPTIONS), whole(ALL_OPTIONS));
     assert_eq!(
         source.outcome(&OPTIONS.replace("color", "hex-color")),
@@ -228,22 +336,26 @@ fn the_other_form_replaces_one_that_avro_or_the_registry_rejects() {
 fn a_deep_form_that_is_too_large_is_not_used() {
     let limit = ("producer.override.max.request.size", "2000");
     let large = OPTIONS.replace("red", &"r".repeat(2000));
-    for converter in [[JSON, NO_SCHEMAS], AVRO] {
-        let mut source = Source::new(&[converter[0], converter[1], limit]);
-        assert_eq!(source.outcome(&large), lossy(FIRST_OPTION));
-    }
+    let mut source = Source::new(&[AVRO[0], AVRO[1], WARN, limit]);
+    assert_eq!(source.outcome(&large), lossy(FIRST_OPTION));
+    let mut source = Source::new(&[JSON, NO_SCHEMAS, limit]);
+    assert_eq!(source.outcome(&large), whole(&large));
     let items = Vec::from_iter((0..1100).map(|n| format!(r#"{{"o":{{"k{n}":1}}}}"#)));
     let sparse = format!(r#"{{"l":[{}]}}"#, items.join(","));
-    let (value, is_lossy) = Source::new(&[]).outcome(&sparse);
-    assert!(is_lossy && value.contains("k0") && !value.contains("k1"));
+    let mut source = Source::new(&[JSON, NO_SCHEMAS]);
+    assert_eq!(source.outcome(&sparse), whole(&sparse));
 }
 
 #[test]
-fn a_logical_message_has_the_deep_form_too() {
+fn a_logical_message_has_the_other_forms_too() {
     let decode = "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
     let chain = [("transforms", "d,outbox"), ("transforms.d.type", decode)];
     let mut source = Source::new(&[JSON, NO_SCHEMAS, chain[0], chain[1]]);
-    for (payload, expected) in [(OPTIONS, ALL_OPTIONS), (PRICES, DOUBLE_PRICES)] {
+    for (payload, expected) in [
+        (OPTIONS, ALL_OPTIONS),
+        (PRICES, DOUBLE_PRICES),
+        (UNINFERABLE, UNINFERABLE),
+    ] {
         let content =
             format!(r#"{{"id":"1","aggregatetype":"o","aggregateid":"k","payload":{payload}}}"#);
         let message = Item::Message(LogicalMessage {
@@ -311,14 +423,80 @@ fn members(json: &Json, path: &str, keeps_empty_arrays: bool) -> BTreeSet<String
         .collect()
 }
 
+/// Any JSON, as text, because `serde_json` would round its numbers.
+fn any_json() -> impl Strategy<Value = String> {
+    let scalar = prop_oneof![
+        r#"null|true|"x"|"é😀"|1|3000000000|1\.5|\[\]|\{\}"#,
+        r"-?(0|[1-9][0-9]{0,24})(\.[0-9]{1,24})?(e-?[0-9]{1,3})?",
+    ];
+    scalar.prop_recursive(4, 24, 4, |inner| {
+        let member =
+            ("[abc]?", inner.clone()).prop_map(|(name, value)| format!(r#""{name}":{value}"#));
+        prop_oneof![
+            vec(inner, 0..4).prop_map(|items| format!("[{}]", items.join(","))),
+            vec(member, 0..4).prop_map(|members| format!("{{{}}}", members.join(","))),
+        ]
+    })
+}
+
+fn number_text(node: &Node<'_>) -> Option<String> {
+    match node {
+        Node::Int(number) => Some(number.to_string()),
+        Node::Long(number) => Some(number.to_string()),
+        Node::BigInteger(text) | Node::Double(text) => Some(text.to_string()),
+        _ => None,
+    }
+}
+
+/// Whether `found` is `written`. Inside an array, an object may also have the members of its peers, as nulls.
+fn is_same<'t>(found: &Node<'t>, written: &Node<'t>, is_in_array: bool) -> bool {
+    match (found, written) {
+        (Node::Array(found), Node::Array(written)) => {
+            found.len() == written.len()
+                && found
+                    .iter()
+                    .zip(written)
+                    .all(|(found, written)| is_same(found, written, true))
+        }
+        (Node::Object(found), Node::Object(written)) => {
+            written
+                .iter()
+                .all(|(name, _)| found.iter().any(|(own, _)| own == name))
+                && found.iter().all(|(name, found)| {
+                    match written.iter().find(|(own, _)| own == name) {
+                        Some((_, written)) => is_same(found, written, is_in_array),
+                        None => is_in_array && *found == Node::Null,
+                    }
+                })
+        }
+        _ => match (number_text(found), number_text(written)) {
+            (Some(found), Some(written)) => Digits::parse(&found).unwrap().equals(&written),
+            _ => found == written,
+        },
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 400, ..ProptestConfig::default() })]
+
+    #[test]
+    fn without_a_schema_any_json_is_read_back(
+        payloads in vec(prop_oneof![any_json(), document().prop_map(|json| json.to_string())], 1..10),
+    ) {
+        let mut source = Source::new(&[JSON, NO_SCHEMAS]);
+        for payload in &payloads {
+            let value = source.value(payload).unwrap();
+            let (found, _) = parse_with_long_numbers(&value).unwrap();
+            let (written, _) = parse_with_long_numbers(payload).unwrap();
+            prop_assert!(is_same(&found, &written, false), "{payload} became {value}");
+        }
+    }
 
     /// The shallow form is the rule of 0.7.0. Several documents share a connector, which remembers envelopes.
     #[test]
     fn only_documents_that_lose_a_member_or_are_poison_change(
         documents in vec(document(), 1..10),
-        converter in prop::sample::select(vec![vec![], vec![JSON], AVRO.to_vec()]),
+        converter in prop::sample::select(vec![vec![JSON], AVRO.to_vec()]),
         envelope in prop::sample::select(vec![vec![], vec![ENVELOPE], vec![ENVELOPE, VERSION]]),
         keeps_nulls: bool,
         keeps_empty_arrays: bool,
@@ -330,10 +508,10 @@ proptest! {
         if keeps_empty_arrays {
             inference.push(("transforms.outbox.table.json.payload.empty.array.behavior", "optional_string"));
         }
-        let properties = [converter, envelope, inference.clone()].concat();
+        let properties = [vec![WARN], converter, envelope, inference.clone()].concat();
         let mut released = Source::new(&properties);
         let mut current = Source::new(&properties);
-        let mut plain = Source::new(&[vec![JSON, NO_SCHEMAS], inference].concat());
+        let mut plain = Source::new(&[vec![JSON, WARN], inference].concat());
         for document in &documents {
             let text = document.to_string();
             let before = released.value_in(Some(Form::Shallow), &text);
@@ -344,7 +522,7 @@ proptest! {
             prop_assert!(after.is_ok(), "{text} became poison: {after:?}");
             let [shallow, chosen] = [Some(Form::Shallow), None].map(|form| {
                 let value: Json = serde_json::from_str(&plain.value_in(form, &text).unwrap()).unwrap();
-                members(&value, "", keeps_empty_arrays)
+                members(&value["payload"], "", keeps_empty_arrays)
             });
             let written = members(document, "", keeps_empty_arrays);
             prop_assert!(shallow != written, "{text} changed without a loss");

@@ -43,7 +43,7 @@ pub(super) fn java_hash(value: &Value<'_>) -> Option<i32> {
         Value::Map(entries) => entries.iter().try_fold(0_i32, |sum, (key, value)| {
             Some(sum.wrapping_add(string_hash(key).cast_signed() ^ java_hash(value)?))
         })?,
-        Value::Bytes(_) | Value::Struct(_) | Value::Document(_) => return None,
+        Value::Bytes(_) | Value::Struct(_) | Value::Document(_) | Value::Json(_) => return None,
     })
 }
 

@@ -60,7 +60,7 @@ fn replaced<'a>(value: &Value<'_>, text: &'a str) -> Option<Value<'a>> {
         Value::Int32(_) => Value::Int32(whole()? as i32),
         Value::Int64(_) => Value::Int64(whole()? as i64),
         Value::Float32(_) => Value::Float32(number.to_f64() as f32),
-        Value::Float64(_) => Value::Float64(number.to_f64()),
+        Value::Float64(_) | Value::Json(_) => Value::Float64(number.to_f64()),
         Value::Decimal(_) => Value::Decimal(number),
         _ => return None,
     })

@@ -2,15 +2,15 @@
 
 use super::record::{ChainRecord, RawContent};
 use super::{Effect, routers};
-use crate::config::{Transform, TransformKind};
-use crate::records::expand::{Form, Forms};
+use crate::config::{EmptyMembers, Transform, TransformKind};
+use crate::records::expand::{Forms, Target};
 use crate::records::problem::RowProblem;
 use crate::records::value::Value;
 use crate::records::{Subject, document, emitted, expand};
 
 /// A row passes.
 pub(super) fn decode(
-    include_nulls: bool,
+    nulls: EmptyMembers,
     binary: bool,
     forms: &mut Forms,
     record: &mut ChainRecord<'_, '_>,
@@ -48,9 +48,9 @@ pub(super) fn decode(
     let mut altered = false;
     let members = emitted.or_else(|| {
         if registered {
-            document::of_message(include_nulls, text)
+            document::of_message(nulls, text)
         } else {
-            expand::decode(include_nulls, text, forms, &mut altered)
+            expand::decode(nulls, text, forms, &mut altered)
         }
     });
     let members = members.ok_or_else(|| {
@@ -70,13 +70,13 @@ fn is_message(value: &Value<'_>) -> bool {
 /// Whom a logical message is about, where the chain decodes messages and this one can be read.
 pub(in crate::records) fn subject(chain: &[Transform], content: &[u8]) -> Subject {
     let decodes = chain.iter().find_map(|transform| match transform.kind {
-        TransformKind::DecodeMessage { include_nulls, .. } => Some(include_nulls),
+        TransformKind::DecodeMessage { nulls, .. } => Some(nulls),
         _ => None,
     });
     let content = String::from_utf8_lossy(content);
     let document = decodes.and_then(|nulls| {
         emitted::decode(&content)
-            .or_else(|| expand::decode(nulls, &content, &mut Forms::new(Form::Shallow), &mut false))
+            .or_else(|| expand::decode(nulls, &content, &mut Forms::new(Target::Lossy), &mut false))
             .or_else(|| document::of_message(nulls, &content))
     });
     let (Some(document), Some(options)) = (document, routers(chain).next()) else {

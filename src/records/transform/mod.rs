@@ -36,7 +36,7 @@ use super::changes::Op;
 use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
 use super::event_router::{Content, Roles, RouterInput, RouterState};
-use super::expand::{Form, Forms};
+use super::expand::{Form, Forms, Target};
 use super::guess::literal;
 use super::problem::RowProblem;
 use super::{Dropped, event_router, topic};
@@ -57,7 +57,7 @@ pub(super) struct ChainState {
     shared_headers: Vec<DraftHeader<'static>>,
     /// Of the current event.
     pub(super) forms: Forms,
-    /// Replaces the choice between the forms of the current event.
+    /// Replaces the choice between the forms of the current event, and tolerates what the form loses.
     pub(super) forced_form: Option<Form>,
 }
 
@@ -77,7 +77,7 @@ impl ChainState {
             routers: routers.collect(),
             caches: chain.iter().map(|_| Caches::default()).collect(),
             shared_headers: Vec::new(),
-            forms: Forms::new(Form::Shallow),
+            forms: Forms::new(Target::Lossy),
             forced_form: None,
         }
     }
@@ -197,10 +197,9 @@ fn apply<'a>(
         TransformKind::EventRouter(_) => return Ok(Effect::Skipped),
         TransformKind::Filter => return Ok(Effect::Dropped(Dropped::Filtered)),
         TransformKind::Change(kind) => return apply_to_change(connector, kind, caches, record),
-        TransformKind::DecodeMessage {
-            include_nulls,
-            binary,
-        } => return message::decode(*include_nulls, *binary, forms, record),
+        TransformKind::DecodeMessage { nulls, binary } => {
+            return message::decode(*nulls, *binary, forms, record);
+        }
         TransformKind::RegexRouter(rewriter) => {
             let old = record.topic();
             match caches.topics.get(old, || topic::rewritten(rewriter, old))? {

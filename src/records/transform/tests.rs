@@ -58,7 +58,7 @@ fn insert() -> (Part<'static>, Part<'static>) {
 
 /// The results for the same insert, twice.
 fn run_twice(connector: &SourceConnector) -> [Result<Routed<'_>, RowProblem>; 2] {
-    let avro = AvroWriters::new(&connector.routing.converters);
+    let avro = AvroWriters::new(connector);
     let mut state = ChainState::new(&connector.routing.transforms, &avro);
     let insert = insert();
     [insert.clone(), insert.clone()].map(|(key, value)| {

@@ -136,10 +136,13 @@ fn records_and_schemas_match_debezium() {
             "{} is not recorded",
             case.name
         );
-        let (mut scene, connector) = case.prepare();
+        let (mut scene, mut connector) = case.prepare();
+        // Its event has a field that the registered schema lacks.
+        if case.name == "latest" {
+            connector = connector.set("event.converting.failure.handling.mode", "warn");
+        }
         let sentinel = scene.position();
         let mut walpost = Walpost::start(&scene.worker(), &[&connector])
-            .allowing("JSON expansion dropped")
             .allowing("the registered schema lacks")
             .allowing("route event");
         let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&case.topic()]);

@@ -91,10 +91,13 @@ fn java_reads_each_published_event_as_it_was_written() {
     Registry::shared().register(&subject(&scene, "value"), &schema);
     insert(&mut scene, "k", &events);
     let end = scene.position();
-    let connector = latest(&scene, Registry::shared().port).set("errors.tolerance", "all");
+    let connector = latest(&scene, Registry::shared().port)
+        .set("errors.tolerance", "all")
+        .set("event.converting.failure.handling.mode", "warn");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector])
         .allowing("incompatible with schema id")
-        .allowing("errors.tolerance");
+        .allowing("errors.tolerance")
+        .allowing("schema lacks");
     scene.wait_confirmed(end);
     let read = read(&schema, &scene.records("order"));
     assert_eq!(read.lines().collect::<Vec<_>>(), expected);

@@ -11,6 +11,7 @@ use super::{decoded, expanded, gateway, insert, script, subject};
 use crate::support::registry::Registry;
 use crate::support::{Connector, Scene, Walpost, wait, weight};
 
+const MODE: &str = "event.converting.failure.handling.mode";
 const REPLACED: &str = "walpost_replaced_values_total";
 
 pub(super) fn latest(scene: &Scene, port: u16) -> Connector {
@@ -51,7 +52,8 @@ fn fastavro_decodes_random_documents_as_they_were_written() {
             "org.apache.kafka.connect.storage.StringConverter",
         )
         .without("key.converter.schema.registry.url")
-        .set("errors.tolerance", "all");
+        .set("errors.tolerance", "all")
+        .set(MODE, "warn");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector])
         .allowing("incompatible with schema id")
         .allowing("errors.tolerance")
@@ -88,7 +90,7 @@ fn the_registry_is_asked_again_only_for_events_that_do_not_fit() {
         counter.fetch_add(request.contains("-value/").into(), Ordering::SeqCst);
         None
     });
-    let connector = latest(&scene, port);
+    let connector = latest(&scene, port).set(MODE, "warn");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("schema lacks");
     let mut tail = scene.tail("order");
     let mut events: Vec<_> = (0..200)
@@ -130,6 +132,24 @@ fn the_registry_is_asked_again_only_for_events_that_do_not_fit() {
     );
     walpost.expect_exit(4, &["field names.*: expected string, found a number"]);
     assert_eq!(walpost.log().matches("schema lacks").count(), 1);
+}
+
+#[test]
+fn a_value_without_a_field_is_poison_until_the_field_is_registered() {
+    let mut scene = scene("avro_lacking");
+    let subject = subject(&scene, "value");
+    let number = json!({"name": "n", "type": "int"});
+    Registry::shared().register(&subject, &record("Order", &json!([number])));
+    let events = [json!({"n": 1, "note": "planted-payload"})];
+    insert(&mut scene, "k", &events);
+    let connector = latest(&scene, Registry::shared().port);
+    Walpost::start(&scene.worker(), &[&connector]).expect_exit(4, &["the schema lacks a field"]);
+
+    let note = json!({"name": "note", "type": "string", "default": ""});
+    Registry::shared().register(&subject, &record("Order", &json!([number, note])));
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    assert_eq!(decoded(scene.tail("order").at_least(1)), keyed(&events));
+    walpost.stop();
 }
 
 #[test]
@@ -215,7 +235,7 @@ fn inference_reports_the_value_that_a_registered_schema_keeps() {
     for registered in [false, true] {
         let mut scene = scene("avro_inference");
         let port = Registry::shared().port;
-        let mut connector = expanded(&scene, port);
+        let mut connector = expanded(&scene, port).set(MODE, "warn");
         if registered {
             Registry::shared().register(&subject(&scene, "value"), &order);
             connector = latest(&scene, port);

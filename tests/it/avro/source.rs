@@ -209,8 +209,9 @@ fn events_are_written_with_the_latest_or_a_fixed_schema() {
     for latest in [true, false] {
         let mut scene = scene("avro_latest");
         let id = registry.register(&subject(&scene, "value"), &schema);
-        let connector =
-            expanded(&scene, registry.port).set("value.converter.auto.register.schemas", "false");
+        let connector = expanded(&scene, registry.port)
+            .set("value.converter.auto.register.schemas", "false")
+            .set("event.converting.failure.handling.mode", "warn");
         let connector = if latest {
             connector.set("value.converter.use.latest.version", "true")
         } else {

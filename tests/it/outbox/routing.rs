@@ -71,17 +71,14 @@ fn expanded(connector: Connector) -> Connector {
         .router("table.expand.json.payload", "true")
 }
 
-/// Schemas were guessed from the first element, or from a null: members vanished, tasks ended.
-/// Expansion is Debezium's to the byte; what has no one schema stays the text it is, whole.
 #[test]
-fn an_expanded_payload_is_the_same_document_or_stays_text() {
+fn an_expanded_payload_without_a_schema_is_the_same_document() {
     let mut scene = Scene::new("routing");
     scene.sql("alter table outbox alter payload type text");
-    let kept = expanded(variant(&scene, "kept"))
-        .router("table.json.payload.null.behavior", "optional_bytes")
-        .router("table.json.payload.empty.array.behavior", "optional_string");
-    let mut walpost =
-        start(&scene, &[expanded(variant(&scene, "plain")), kept]).allowing("JSON expansion");
+    let dropping = expanded(variant(&scene, "dropping"))
+        .router("table.json.payload.null.behavior", "ignore")
+        .router("table.json.payload.empty.array.behavior", "ignore");
+    let _walpost = start(&scene, &[expanded(variant(&scene, "plain")), dropping]);
     let documents = [
         r#"{"rows":[{"tags":[]},{"tags":[{"k":"v"}]}]}"#,
         r#"{"p":[1,2.5,3],"s":"sibling"}"#,
@@ -89,28 +86,17 @@ fn an_expanded_payload_is_the_same_document_or_stays_text() {
         r#"{"p":[true,0]}"#,
         r#"{"a":null,"b":[],"c":{"d":null,"s":1},"e":[1,null],"s":"sibling"}"#,
         r#"{"i":9007199254740993,"j":-9223372036854775808,"d":0.25}"#,
+        r#"{"amount":1.000000000000000001,"big":12345678901234567890}"#,
     ];
     for (key, payload) in documents.iter().enumerate() {
         scene.sql(&format!(
             "insert into outbox (aggregatetype, aggregateid, payload) values ('order', '{key}', '{payload}')"
         ));
     }
-    let text = |n: usize| Some(serde_json::to_string(documents[n]).unwrap());
-    let same = |n: usize| Some(documents[n].to_owned());
-    let plain = values(&scene, "plain", documents.len());
-    let kept = values(&scene, "kept", documents.len());
-    for values in [&plain, &kept] {
-        assert_eq!(values[1..4], [text(1), text(2), text(3)]);
-        assert_eq!((&values[0], &values[5]), (&same(0), &same(5)));
-    }
-    assert_eq!(kept[4], same(4));
-    // Debezium's default: nulls and empty arrays are left out, their siblings stay.
-    let siblings = r#"{"c":{"s":1},"e":[1,null],"s":"sibling"}"#;
-    assert_eq!(plain[4].as_deref(), Some(siblings));
-    walpost.wait_complaint(&[
-        "JSON expansion dropped or altered a value",
-        &scene.topic("plain"),
-    ]);
+    let mut expected = documents.map(|document| Some(document.to_owned()));
+    assert_eq!(values(&scene, "plain", documents.len()), expected);
+    expected[4] = Some(r#"{"c":{"s":1},"e":[1,null],"s":"sibling"}"#.to_owned());
+    assert_eq!(values(&scene, "dropping", documents.len()), expected);
 }
 
 /// NULL was lumped in with whatever is no text: values became tombstones, and each one a warning.

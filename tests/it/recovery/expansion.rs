@@ -1,16 +1,17 @@
-//! A row whose record has the shallow form of JSON expansion, as all had up to 0.7.0, is published.
+//! A row whose record has an earlier, lossy form of JSON expansion is published.
 
 use crate::support::outbox::{Outbox, counts};
 use crate::support::verification::{summary, through_now};
 
-/// Deeply merged, these records exceed the first run's limit, so it publishes the bytes of 0.7.0.
-const LIMIT: &str = "producer.override.max.request.size";
-const SHALLOW: &str = r#"{"items":[{"opt":{"size":"L"}},{"opt":{"size":null}}]}"#;
+/// With `ignore`, the first run publishes the bytes of 0.9.0.
+const NULLS: &str = "transforms.outbox.table.json.payload.null.behavior";
+const RELEASED: &str =
+    r#"{"items":[{"opt":{"size":"L","color":null}},{"opt":{"size":null,"color":"red"}}]}"#;
 
 fn insert(outbox: &mut Outbox, key: &str) {
     outbox.scene.sql(&format!(
         r#"insert into outbox (aggregatetype, aggregateid, type, payload) values ('order', '{key}', 'T',
-           format('{{"items":[{{"opt":{{"size":"L"}}}},{{"opt":{{"color":"%s"}}}}]}}', repeat('r', 60000))::jsonb)"#
+           '{{"items":[{{"opt":{{"size":"L"}}}},{{"opt":{{"color":"red"}}}}],"note":null}}')"#
     ));
 }
 
@@ -26,17 +27,16 @@ fn records_of_both_forms_are_found() {
             .set("value.converter.schemas.enable", "false")
             .set("transforms.outbox.table.expand.json.payload", "true")
             .set("verify.interval.ms", "3600000")
-            .set(LIMIT, "50000");
+            .set(NULLS, "ignore");
         outbox.scene.sql(migration);
         let mut walpost = outbox.start();
         insert(&mut outbox, "old");
         outbox.catch_up();
         walpost.stop();
-        assert_eq!(outbox.scene.records("order")[0].value_text(), SHALLOW);
+        assert_eq!(outbox.scene.records("order")[0].value_text(), RELEASED);
 
-        outbox = outbox
-            .set(LIMIT, "500000")
-            .set("verify.interval.ms", "1000");
+        outbox.connector = outbox.connector.without(NULLS);
+        outbox = outbox.set("verify.interval.ms", "1000");
         let mut walpost = outbox.start();
         insert(&mut outbox, "new");
         outbox.catch_up();
@@ -54,9 +54,7 @@ fn records_of_both_forms_are_found() {
         let recovered = outbox.json(&["recover", "--since", "1h"], 0);
         assert_eq!(recovered["missing"], 1, "{recovered}");
         let records = outbox.scene.records("order");
-        let deep = records
-            .iter()
-            .filter(|it| it.value_text().contains("color"));
-        assert_eq!((records.len(), deep.count()), (3, 2));
+        let exact = records.iter().filter(|it| it.value_text().contains("note"));
+        assert_eq!((records.len(), exact.count()), (3, 2));
     }
 }

@@ -21,6 +21,8 @@ use crate::records::schema::{Kind, Schema};
 use crate::records::types::VARIABLE_SCALE_DECIMAL;
 use crate::records::value::{Struct, Value};
 
+const ENVELOPE_METADATA: [&str; 5] = ["source", "transaction", "ts_ms", "ts_us", "ts_ns"];
+
 pub(super) fn integer(schema: &Schema, value: &Value<'_>) -> Option<i64> {
     match *value {
         Value::Int8(number) => Some(number.into()),
@@ -180,6 +182,19 @@ impl<'d> Datum<'d> for Source<'d> {
             || (self.options.scrub_names && names::matches(self.options, key, field))
     }
 
+    fn has_value(self, index: usize) -> bool {
+        if let Content::Connect(_, Value::Struct(members)) = self.content {
+            // Debezium adds metadata from version to version, which an older schema lacks.
+            let name = members.schema.name.as_deref().unwrap_or_default();
+            let is_metadata = name == SOURCE_SCHEMA
+                || (name.ends_with(".Envelope") && ENVELOPE_METADATA.contains(&self.key(index)));
+            if is_metadata {
+                return false;
+            }
+        }
+        !matches!(self.child(index).shape(), Shape::Null | Shape::Array(0))
+    }
+
     fn has_name(self, record: &Record) -> bool {
         let (_, name) = names::split(self.full_name());
         record
@@ -237,6 +252,7 @@ fn connect_shape<'d>(schema: &Schema, value: &'d Value<'d>) -> Shape<'d> {
         Value::Float32(number) => Shape::Float(*number),
         Value::Float64(number) => Shape::Double(*number),
         Value::String(text) => Shape::Text(text),
+        Value::Json(text) => Shape::Number(text),
         Value::Buffer(bytes) => Shape::Bytes(bytes),
         Value::Bytes(bytes) => Shape::Bytes(bytes),
         Value::Decimal(number) => Shape::Decimal(number.plain()),

@@ -15,11 +15,13 @@ use cache::{Cache, Cause, Key};
 use datum::Source;
 
 use super::json;
-use crate::avro::{EncodeOptions, Registered, Side, Subject, frame};
+use crate::avro::{EncodeLosses, EncodeOptions, Mismatch, Registered, Side, Subject, frame};
 use crate::common::error::Failure;
 use crate::common::lsn::CommitInfo;
 use crate::common::record::Record;
-use crate::config::{AvroConverter, Converter, Converters, RegistryApi, SchemaSelection};
+use crate::config::{
+    AvroConverter, Converter, FailureMode, RegistryApi, SchemaSelection, SourceConnector,
+};
 use crate::records::draft::Part;
 use crate::records::expand::half_expanded;
 use crate::records::losses::Losses;
@@ -130,6 +132,9 @@ pub(crate) struct AvroWriters {
     value: Option<Writer>,
     /// The commit time of the last event; 0 in a snapshot.
     committed_ms: i64,
+    configured_failure: FailureMode,
+    /// What becomes of the current event if its schema cannot hold a value.
+    pub(in crate::records) failure: FailureMode,
     pub(in crate::records) omitted: Losses,
     /// An event counts once its record is complete, because the registry may decide its form.
     pub(in crate::records) altered: Losses,
@@ -148,7 +153,9 @@ struct Writer {
 }
 
 impl AvroWriters {
-    pub(in crate::records) fn new(converters: &Converters) -> Self {
+    pub(in crate::records) fn new(connector: &SourceConnector) -> Self {
+        let converters = &connector.routing.converters;
+        let failure = connector.routing.values.converting_failure;
         let writer = |side, converter: &Converter| {
             converter.avro().map(|options| Writer {
                 side,
@@ -162,6 +169,8 @@ impl AvroWriters {
             key: writer(Side::Key, &converters.key),
             value: writer(Side::Value, &converters.value),
             committed_ms: 0,
+            configured_failure: failure,
+            failure,
             omitted: Losses::omitted_fields(),
             altered: Losses::json_expansion(),
             defers_rejections: false,
@@ -182,6 +191,14 @@ impl AvroWriters {
 
     pub(in crate::records) fn begin_event(&mut self, commit: Option<CommitInfo>) {
         self.committed_ms = commit.map_or(0, |commit| commit.time_us / 1000);
+        self.failure = self.configured_failure;
+    }
+
+    /// Counts an event of which JSON expansion has dropped or altered a value.
+    pub(in crate::records) fn count_altered(&mut self, topic: &str, is_altered: bool) {
+        if self.failure == FailureMode::Warn {
+            self.altered.add(topic, is_altered.into());
+        }
     }
 
     /// Whether `part` needs a schema id. NULL never does.
@@ -242,10 +259,13 @@ impl AvroWriters {
         now_ms: i64,
     ) -> Result<bool, WriteError> {
         let committed_ms = self.committed_ms;
+        let failure = self.failure;
         let writer = self.writer(side)?;
-        let omitted = writer.write(schema, value, record, committed_ms, now_ms)?;
-        self.omitted.add(&record.topic, omitted.unwrap_or(0));
-        Ok(omitted.is_some())
+        let lost = writer.write(schema, value, record, failure, committed_ms, now_ms)?;
+        if failure == FailureMode::Warn {
+            self.omitted.add(&record.topic, lost.unwrap_or(0));
+        }
+        Ok(lost.is_some())
     }
 
     /// Writes pending parts until one needs the registry. `None`: the record is complete.
@@ -275,7 +295,7 @@ impl AvroWriters {
             pending.parts.pop_front();
         }
         let is_altered = std::mem::take(&mut pending.is_altered);
-        self.altered.add(&record.topic, is_altered.into());
+        self.count_altered(&record.topic, is_altered);
         Ok(None)
     }
 
@@ -331,13 +351,26 @@ fn follows_latest(options: &AvroConverter) -> bool {
     }
 }
 
+fn reject_lost_values(losses: EncodeLosses) -> Result<EncodeLosses, Mismatch> {
+    if losses.omitted_values > 0 {
+        return Err("the schema lacks a field for one of its values; register a version with that field, or \
+            set event.converting.failure.handling.mode=warn to publish the event without the value".into());
+    }
+    if losses.altered_numbers > 0 {
+        return Err("a number has more digits than its float or double keeps; register a version with a wider \
+            type, or set event.converting.failure.handling.mode=warn to publish the rounded number".into());
+    }
+    Ok(losses)
+}
+
 impl Writer {
-    /// Returns the number of omitted fields, or `None` if the registry must be asked first.
+    /// Returns the number of omitted or rounded values, or `None` if the registry must be asked first.
     fn write(
         &mut self,
         schema: &Arc<Schema>,
         value: &Value<'_>,
         record: &mut Record<'_>,
+        failure: FailureMode,
         committed_ms: i64,
         now_ms: i64,
     ) -> Result<Option<u64>, WriteError> {
@@ -363,23 +396,26 @@ impl Writer {
             strict_names: options.strict,
             unsized_bytes: options.api == RegistryApi::Confluent,
         };
-        let omitted = target.encode(Source::new(options, schema, value), encoding, &mut bytes);
-        self.cause = match omitted {
+        let mut losses = target.encode(Source::new(options, schema, value), encoding, &mut bytes);
+        if failure == FailureMode::Fail {
+            losses = losses.and_then(reject_lost_values);
+        }
+        self.cause = match losses {
             Ok(_) => Cause::Omission,
             Err(_) => Cause::Rejection,
         };
-        if !matches!(omitted, Ok(0))
+        if !losses.as_ref().is_ok_and(|losses| losses.omitted == 0)
             && follows_latest(options)
             && entry.may_refresh(self.cause, committed_ms, now_ms)
         {
             record.headers.truncate(headers);
             return Ok(None);
         }
-        let omitted = omitted.map_err(|mismatch| {
+        let losses = losses.map_err(|mismatch| {
             format!("the event is incompatible with schema id {id}: {mismatch}")
         })?;
         *side.pick(&mut record.key, &mut record.value) = Some(Cow::Owned(bytes));
-        Ok(Some(omitted))
+        Ok(Some(losses.omitted_values + losses.altered_numbers))
     }
 
     fn request(&self, topic: &str, schema: &Arc<Schema>) -> Result<SchemaRequest, String> {

@@ -272,7 +272,7 @@ fn default(out: &mut String, schema: &Schema, value: &Value<'_>) {
     let item = datum::item_schema(schema);
     match value {
         // A document is never a column's default.
-        Value::Null | Value::Document(_) => out.push_str("null"),
+        Value::Null | Value::Document(_) | Value::Json(_) => out.push_str("null"),
         Value::Boolean(value) => put(out, value),
         Value::Float32(value) if value.is_finite() => java::write_float(out, *value),
         Value::Float32(value) => default(out, schema, &Value::Float64(f64::from(*value))),

@@ -14,7 +14,7 @@ use super::{Caches, Effect, apply, holds};
 use crate::config::{PredicateTest, SourceConnector};
 use crate::records::changes::{Blocks, with_record_key};
 use crate::records::draft::{Draft, Part};
-use crate::records::expand::{Form, Forms};
+use crate::records::expand::{Forms, Target};
 use crate::records::schema::{Field, Kind, Schema};
 use crate::records::types::{self, Measure};
 use crate::records::value::Value;
@@ -229,7 +229,7 @@ impl<'a> Trace<'a> {
                 connector,
                 &transform.kind,
                 &mut Caches::default(),
-                &mut Forms::new(Form::Shallow),
+                &mut Forms::new(Target::Lossy),
                 &mut record,
             ) {
                 Ok(Effect::Applied | Effect::Skipped) => {}
