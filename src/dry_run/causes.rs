@@ -51,7 +51,7 @@ pub(super) fn would_stop(prediction: &Prediction) -> Option<Cause> {
             poison,
             "for an Avro schema, use the live key.converter.* and value.converter.* options; \
              for a value that cannot be converted, event.converting.failure.handling.mode=warn \
-             publishes NULL as Debezium does; errors.tolerance=all continues without the event",
+             publishes NULL or the altered record, as Debezium does; errors.tolerance=all continues without the event",
         ),
         Prediction::Rejected(poison) => (
             poison,
@@ -152,6 +152,11 @@ pub(super) fn of_part(
     };
     let more = match live {
         Encoding::AvroFrame => format!(", the registry and id options of {part}.converter"),
+        Encoding::CompactJson | Encoding::StructText if router.is_some() && part == "value" => {
+            ", value.converter, table.json.payload.null.behavior and table.json.payload.empty.array.behavior \
+             (with `ignore`, JSON expansion drops null members and empty arrays as Debezium does)"
+                .to_owned()
+        }
         Encoding::WithSchema { .. } => ", topic.prefix (part of schema names)".to_owned(),
         _ => format!(", {part}.converter"),
     };

@@ -336,7 +336,7 @@ log_codes! {
     SchemaUnsupported = "schema_unsupported", "avro.md#errors-and-limits";
     /// A schema id named another schema before.
     SchemaIdReused = "schema_id_reused", "known-limits.md#a-schema-registry-that-loses-its-data";
-    /// Fields are not published, because the registered schema lacks them.
+    /// Values are left out or rounded, because the registered schema cannot hold them.
     SchemaLacksFields = "schema_lacks_fields", "avro.md#writing-with-a-registered-schema";
 
     // Recovery and verification.

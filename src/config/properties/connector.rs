@@ -180,7 +180,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         ERRORS_MAX_RETRIES,
         RESTART_WAIT,
         refused("event.processing.failure.handling.mode", Kind::Choice(&["fail", "warn", "skip"]), "fail", "What to do when a change cannot be read.", "unreadable changes are never skipped; errors.tolerance=all skips poison events"),
-        works("event.converting.failure.handling.mode", Kind::Choice(&["fail", "warn", "skip"]), "fail", "On an unconvertible column value: stop, or use NULL with or without a warning. Debezium's default is `warn`."),
+        works("event.converting.failure.handling.mode", Kind::Choice(&["fail", "warn", "skip"]), "fail", "On an unconvertible column value: stop, or use NULL with or without a warning. A value that a JSON or Avro schema cannot hold is then altered or left out instead. Debezium's default is `warn`."),
         works("skipped.operations", Kind::Choices(&["c", "u", "d", "t", "none"]), "t", "Operations to skip."),
         works("tombstones.on.delete", Kind::Flag, "true", "Publish a tombstone after the change event of a delete. A router drops both."),
         works("skip.messages.without.change", Kind::Flag, "false", "Skip the change event of an update that changes no included column. Needs `REPLICA IDENTITY FULL`."),

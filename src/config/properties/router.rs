@@ -104,15 +104,16 @@ pub(in crate::config) static ROUTER: Family = Family {
         works(
             "table.json.payload.null.behavior",
             Kind::Choice(&["ignore", "optional_bytes"]),
-            "ignore",
-            "JSON nulls when expanding: leave the member out, or keep it as optional bytes.",
+            "",
+            "JSON nulls when expanding: leave the member out, or keep it as optional bytes. If unset, it is \
+             left out only when the converter writes a schema.",
         ),
         works(
             "table.json.payload.empty.array.behavior",
             Kind::Choice(&["ignore", "optional_string"]),
-            "ignore",
+            "",
             "Empty arrays when expanding: leave the member out, or keep it as an array of optional \
-             strings (Debezium 3.7 and later).",
+             strings (Debezium 3.7 and later). If unset, it is left out only when the converter writes a schema.",
         ),
         works(
             "field.name.adjustment.mode",

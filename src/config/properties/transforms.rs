@@ -110,7 +110,7 @@ pub(in crate::config) static DECODE_MESSAGE: Family = Family {
     intro: "Options of `io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent`, which precedes the \
             router when events are written with `pg_logical_emit_message` instead of a table.",
     prefix: PREFIX,
-    properties: &[works("fields.null.include", Kind::Flag, "false", "Keep members of the message that are null.")],
+    properties: &[works("fields.null.include", Kind::Flag, "false", "Keep members of the message that are null. If unset, those inside its payload are kept when the converter writes no schema.")],
 };
 
 #[rustfmt::skip] // one row per property

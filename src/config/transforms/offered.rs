@@ -7,7 +7,7 @@ use crate::config::problem::Findings;
 use crate::config::properties::{CONNECTOR, Family, ROUTER, transforms as options};
 use crate::config::settings::View;
 use crate::config::syntax::date_pattern::DatePattern;
-use crate::config::validated::{FieldAction, FieldTransform, TransformKind};
+use crate::config::validated::{EmptyMembers, FieldAction, FieldTransform, TransformKind};
 
 /// The declaration of a supported transform. Validation, the configuration reference, the list of
 /// plugins and the lookup of columns in the catalog are all derived from it.
@@ -248,7 +248,11 @@ static OFFERED: &[Offered] = &[
         columns: Columns::Unknown,
         read: |view, _| {
             Some(TransformKind::DecodeMessage {
-                include_nulls: view.flag("fields.null.include"),
+                nulls: match view.configured("fields.null.include") {
+                    None => EmptyMembers::Unset,
+                    Some(_) if view.flag("fields.null.include") => EmptyMembers::Kept,
+                    Some(_) => EmptyMembers::Dropped,
+                },
                 binary: view.beside(&CONNECTOR).choice("binary.handling.mode") == "bytes",
             })
         },

@@ -5,7 +5,9 @@ use crate::config::properties::OWN;
 use crate::config::settings::View;
 use crate::config::syntax::java;
 use crate::config::syntax::rewriter::TopicRewriter;
-use crate::config::validated::{Expand, InvalidOp, NameAdjustment, Place, Placement, Router};
+use crate::config::validated::{
+    EmptyMembers, Expand, InvalidOp, NameAdjustment, Place, Placement, Router,
+};
 use crate::config::{computed, value};
 
 /// What the options mean.
@@ -49,15 +51,22 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
             _ => InvalidOp::Warn,
         },
         expand: view.flag("table.expand.json.payload").then(|| Expand {
-            keep_nulls: view.choice("table.json.payload.null.behavior") == "optional_bytes",
-            keep_empty_arrays: view.choice("table.json.payload.empty.array.behavior")
-                == "optional_string",
+            nulls: empty_members(view.choice("table.json.payload.null.behavior")),
+            empty_arrays: empty_members(view.choice("table.json.payload.empty.array.behavior")),
             field_names: adjustment(view.choice("field.name.adjustment.mode")),
         }),
         tracing: own
             .flag("tracing.propagate")
             .then(|| view.text("tracing.span.context.field")),
     })
+}
+
+fn empty_members(choice: &str) -> EmptyMembers {
+    match choice {
+        "ignore" => EmptyMembers::Dropped,
+        "optional_bytes" | "optional_string" => EmptyMembers::Kept,
+        _ => EmptyMembers::Unset,
+    }
 }
 
 /// A name that the envelope would hold twice.

@@ -85,7 +85,7 @@ pub(crate) enum TransformKind {
     /// `DecodeLogicalDecodingMessageContent`.
     DecodeMessage {
         /// `fields.null.include`.
-        include_nulls: bool,
+        nulls: EmptyMembers,
         /// `binary.handling.mode` is `bytes`: messages arrive as such, not as text made of them.
         binary: bool,
     },
@@ -257,13 +257,22 @@ pub(crate) enum InvalidOp {
     Fatal,
 }
 
+/// What JSON expansion does with members that are null, or with those that are empty arrays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EmptyMembers {
+    /// They are kept if the converter writes no schema.
+    Unset,
+    Dropped,
+    Kept,
+}
+
 /// Options of JSON expansion.
 #[derive(Debug, Clone)]
 pub(crate) struct Expand {
-    /// `table.json.payload.null.behavior` is `optional_bytes`.
-    pub(crate) keep_nulls: bool,
-    /// `table.json.payload.empty.array.behavior` is `optional_string`.
-    pub(crate) keep_empty_arrays: bool,
+    /// `table.json.payload.null.behavior`.
+    pub(crate) nulls: EmptyMembers,
+    /// `table.json.payload.empty.array.behavior`.
+    pub(crate) empty_arrays: EmptyMembers,
     /// `field.name.adjustment.mode` of the transform.
     pub(crate) field_names: NameAdjustment,
 }

@@ -47,10 +47,10 @@ pub(crate) enum Routed {
 
 #[derive(Debug, Clone)]
 pub(crate) struct RoutedRecord {
-    /// Of the shallow [`Form`] if the record has two, since offsets of earlier releases store that one.
+    /// Of the shallow [`Form`] if the record has several, since offsets of earlier releases store that one.
     pub(super) fingerprint: Fingerprint,
-    /// Of the record's other form, which Kafka may have instead.
-    pub(super) other_form: Option<Fingerprint>,
+    /// Of the record's other forms, which Kafka may have instead.
+    pub(super) other_forms: [Option<Fingerprint>; 2],
     /// The index of the record's topic in [`RowRouter::topic_names`].
     pub(super) topic: usize,
     /// A hash of topic and key.
@@ -64,7 +64,7 @@ pub(crate) struct RoutedRecord {
     /// The timestamp of the row's record, if a column sets it.
     pub(super) column_timestamp_ms: Option<i64>,
     pub(super) is_tombstone: bool,
-    /// The Avro converter rejects the record.
+    /// The converter rejects the record. Kafka may have one of its lossy forms.
     pub(super) is_poison: bool,
 }
 
@@ -108,7 +108,7 @@ pub(super) enum RowForm {
 impl RoutedRecord {
     /// A Kafka record with any of these is the row's.
     pub(super) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        std::iter::once(self.fingerprint).chain(self.other_form)
+        std::iter::once(self.fingerprint).chain(self.other_forms.into_iter().flatten())
     }
 }
 
@@ -385,18 +385,30 @@ impl RecordRouter {
         let now_ms = self.digester.now_ms;
         let builder = &mut self.builder;
         let expands_payloads = builder.expands_payloads();
-        let incomplete = match builder.convert(item, now_ms) {
+        let converted = match builder.convert(item, now_ms) {
             Ok(Conversion::Record(record, None)) if !expands_payloads => {
                 let is_poison = false;
                 self.digester.digest(&record, &[], is_poison, emit);
                 return Ok(());
             }
+            Ok(Conversion::Record(record, pending)) => Ok(Some((record.into_owned(), pending))),
+            Ok(Conversion::Dropped(_)) => Ok(None),
+            Err(poison) => Err(poison),
+        };
+        let incomplete = match converted {
+            Ok(incomplete) => incomplete,
             Err(poison) => {
-                emit(Routed::Poison, &poison.event_id.unwrap_or_default());
+                let mut forms = Vec::new();
+                if expands_payloads {
+                    forms = lossy_forms(builder, &mut self.resolver, item, now_ms).await?;
+                }
+                let is_poison = true;
+                match forms.first() {
+                    Some(record) => self.digester.digest(record, &forms, is_poison, emit),
+                    None => emit(Routed::Poison, &poison.event_id.unwrap_or_default()),
+                }
                 return Ok(());
             }
-            Ok(Conversion::Record(record, pending)) => Some((record.into_owned(), pending)),
-            Ok(Conversion::Dropped(_)) => None,
         };
         let Some((mut record, pending)) = incomplete else {
             let id = builder.subject(item).event_id;
@@ -411,17 +423,20 @@ impl RecordRouter {
             rejection = completing.await?.err();
         }
         let mut forms = Vec::new();
-        if builder.may_have_other_form() && !is_uuid(&self.digester.event_id(&record)) {
-            forms = both_forms(builder, &mut self.resolver, item, now_ms).await?;
-        }
         let is_poison = rejection.is_some_and(|poison| poison.cause == PoisonCause::Unpublishable);
+        if (is_poison || builder.may_have_other_form())
+            && !is_uuid(&self.digester.event_id(&record))
+        {
+            forms = lossy_forms(builder, &mut self.resolver, item, now_ms).await?;
+        }
         self.digester.digest(&record, &forms, is_poison, emit);
         Ok(())
     }
 }
 
-/// The records of a row in its shallow and its deep [`Form`], without a form that cannot have been published.
-async fn both_forms(
+/// The records of a row in its shallow and its deep [`Form`], as Debezium, an earlier release or
+/// `event.converting.failure.handling.mode=warn` writes them. A form that cannot have been published is left out.
+async fn lossy_forms(
     builder: &mut RecordBuilder,
     resolver: &mut Resolver,
     item: &Item<'_>,
@@ -479,7 +494,7 @@ impl RecordDigester {
         decode_event_id(id.unwrap_or_default())
     }
 
-    /// `forms` is the result of [`both_forms`], or empty if the row has only one.
+    /// `forms` is the result of [`lossy_forms`], or empty if the row has only one.
     fn digest(
         &mut self,
         record: &Record<'_>,
@@ -496,14 +511,17 @@ impl RecordDigester {
                 record.value.as_deref(),
             )
         };
+        let own = fingerprint_of(record);
         let mut of_forms = forms.iter().map(fingerprint_of);
-        let fingerprint = of_forms.next().unwrap_or_else(|| fingerprint_of(record));
+        let fingerprint = of_forms.next().unwrap_or(own);
+        let second = of_forms.find(|other| *other != fingerprint);
+        let third = (own != fingerprint && Some(own) != second).then_some(own);
         let topic = &*record.topic;
         let key = record.key.as_deref();
         let by_key = key.and_then(|key| self.partitioner.hash(key));
         let routed = RoutedRecord {
             fingerprint,
-            other_form: of_forms.find(|other| *other != fingerprint),
+            other_forms: [second, third],
             topic: self.topic_index(topic),
             key: key.map(|key| topic_and_key(topic, key)),
             partition: record.partition.map(i32::unsigned_abs).or(by_key),

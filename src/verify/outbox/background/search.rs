@@ -149,7 +149,6 @@ impl Filter<'_> {
             || Fingerprint::of(&table.label, id, None, None),
             |it| it.fingerprint,
         );
-        let other_form = record.and_then(|it| it.other_form);
         let is_recent = |fingerprint| self.follower.recent.contains(fingerprint);
         RowFacts {
             table: piece.part,
@@ -157,7 +156,8 @@ impl Filter<'_> {
             time_us: row.order.time_us,
             event: event_key(&table.label, id_column.unwrap_or_default()),
             fingerprint,
-            has_recent_record: is_recent(fingerprint) || other_form.is_some_and(is_recent),
+            has_recent_record: is_recent(fingerprint)
+                || record.is_some_and(|record| record.fingerprints().any(is_recent)),
             is_sent: table.unsent_condition.as_ref().map(|_| row.order.is_sent),
             column_timestamp_ms: record.and_then(|record| record.column_timestamp_ms),
             is_log_lost: record.is_some_and(|record| self.lost.contains(&record.topic)),

@@ -31,7 +31,7 @@ const TOMBSTONES_KEPT: usize = 450_000;
 
 pub(super) struct Suspect {
     facts: RowFacts,
-    other_form: Option<Fingerprint>,
+    other_forms: [Option<Fingerprint>; 2],
     id: Box<str>,
     /// The index of the row's topic in the router's list; `None` for a poison row.
     topic: Option<usize>,
@@ -109,7 +109,7 @@ impl Suspect {
     pub(super) fn new(facts: RowFacts, row: &Row, id: &str) -> Self {
         Self {
             facts,
-            other_form: row.record().and_then(|record| record.other_form),
+            other_forms: row.record().map_or([None; 2], |record| record.other_forms),
             id: id.into(),
             topic: row.record().map(|record| record.topic),
             key: row.record().and_then(|record| record.key),
@@ -117,7 +117,7 @@ impl Suspect {
     }
 
     fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        std::iter::once(self.facts.fingerprint).chain(self.other_form)
+        std::iter::once(self.facts.fingerprint).chain(self.other_forms.into_iter().flatten())
     }
 }
 

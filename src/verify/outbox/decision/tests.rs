@@ -56,7 +56,7 @@ impl Case {
             topic: 0,
             key: Some(7),
             partition: Some(7),
-            other_form: None,
+            other_forms: [None; 2],
             id_and_key: None,
             size: 100,
             column_timestamp_ms: None,

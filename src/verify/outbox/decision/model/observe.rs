@@ -178,7 +178,7 @@ impl World {
                 topic: 0,
                 key: Some(event.key),
                 partition: Some(hash(event.key)),
-                other_form: None,
+                other_forms: [None; 2],
                 id_and_key: None,
                 size: 1,
                 column_timestamp_ms: Some(event.column_timestamp_ms),
