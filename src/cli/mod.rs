@@ -424,16 +424,15 @@ pub(crate) enum Offsets {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Take over from a renamed sink or a retired source. Stop it first.
+    /// Take over the offsets of a renamed or retired connector. Stop it first.
     ///
-    /// A sink gets the offsets and inbox rows of its old name. For a source, this deletes the offsets of
-    /// all other connectors that name its slot. Their undelivered events are lost, unless this source
-    /// publishes them.
+    /// A sink gets the offsets and inbox rows of its old name. A source gets the offset and the slot of its
+    /// old name or topic.prefix. The waiting events of tables that it does not publish are lost.
     #[command(after_help = help::with_example("walpost offsets adopt order-view.json --from orders", help::OFFSETS_CODES))]
     Adopt {
         #[command(flatten)]
         file: OneFile,
-        /// The sink's old name, or the name of the retired source.
+        /// The old name. If only a source's topic.prefix has changed, its present name.
         #[arg(long, value_name = "NAME")]
         from: String,
     },

@@ -1,18 +1,16 @@
 //! What a new offset keeps of the one that it replaces. No I/O.
 //!
 //! `offsets reset` deletes every member, and the unfinished snapshots of earlier names.
-//! An heir loads its predecessor's offset with a new stamp, and then
-//! starts as usual. From another host, it gets only `tables`, `lost_roots`, `snapshots.known`,
-//! `hidden_names` and the possible losses.
+//! `offsets adopt` keeps every member, except for the time and the host in the stamp.
 //!
-//! | Member | A start, also an heir's | `offsets set` | Either, in another cluster or database |
+//! | Member | A start | `offsets set` | Either, in another cluster or database |
 //! |---|---|---|---|
 //! | Position | Kept | The operator's | A gap for a start |
 //! | `identity` | This server's | This server's | This server's |
 //! | `wal_evidence` | Kept unless there is a gap | Dropped | Dropped |
 //! | `publications` | Kept, then the configured one is added | Kept | The same |
 //! | `former_databases` | Kept, with the old name after a rename | The same | Kept, with the other database's name |
-//! | `stamp` | New, with the old `has_skipped_snapshot` | Kept (1) | As for a start |
+//! | `stamp` | New | Kept (1) | As for a start |
 //! | `tables`, `lost_roots`, `snapshots.known` | Kept | Kept | Dropped |
 //! | `hidden_names` | Kept | Kept | Kept, without OIDs and column numbers |
 //! | `snapshots.work` | Kept | Kept | The same |
@@ -36,52 +34,41 @@ use super::lineage::StartStamp;
 use super::source_time::SourceTime;
 use super::{
     HiddenNames, Horizon, Metadata, Mode, Offset, OffsetIdentity, OffsetState, OwnTables,
-    Ownership, PossibleLoss, PossibleLosses, SnapshotLog, SnapshotMembers, StoredOffset, codec,
-    ownership,
+    Ownership, PossibleLoss, PossibleLosses, SnapshotLog, StoredOffset, codec, ownership,
 };
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::xid::FullXid;
 
+/// What an adopted offset must say about the topics of its new connector.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Adoption {
+    /// They lack the existing rows.
+    pub(crate) needs_snapshot: bool,
+    /// They have change events, and may lack the deletes that have followed those.
+    pub(crate) has_gap: bool,
+}
+
 impl Offset {
-    /// The offset as its heir loads it. It needs the heir's `stamp` already, because an interrupted
-    /// recovery stores the loaded members as they are.
-    pub(super) fn inherited(&self, stamp: StartStamp) -> Offset {
+    /// Encodes the offset for the connector that adopts it, and whose next start would have `stamp`.
+    pub(super) fn adopted(&self, stamp: StartStamp, adoption: Adoption) -> Draft {
+        let losses = PossibleLosses::recalled(self.metadata.possible_losses.clone());
+        if adoption.has_gap {
+            losses.raise(PossibleLoss::Gap);
+        }
         let changes = Metadata {
             stamp: StartStamp {
-                has_skipped_snapshot: self.metadata.stamp.has_skipped_snapshot,
-                ..stamp
+                started_ms: stamp.started_ms,
+                host: stamp.host,
+                ..self.metadata.stamp
             },
+            possible_losses: losses.stored(),
             ..Metadata::default()
         };
-        codec::decode(codec::encode_again(self, changes).into_members())
-    }
-
-    /// An offset at the slot's `confirmed` LSN that knows which tables have lost a rule. `None` if this
-    /// offset cannot know, as with an outbox.
-    pub(super) fn for_other_host(
-        &self,
-        here: OffsetIdentity,
-        confirmed: Lsn,
-        stamp: StartStamp,
-    ) -> Option<Offset> {
-        let old = self.metadata.clone();
-        let metadata = Metadata {
-            mode: old.mode,
-            identity: Some(here),
-            stamp,
-            tables: old.tables,
-            lost_roots: old.lost_roots,
-            hidden_names: old.hidden_names,
-            snapshots: SnapshotMembers {
-                known: Some(old.snapshots.known?),
-                ..SnapshotMembers::default()
-            },
-            possible_losses: old.possible_losses,
-            lasting_losses: old.lasting_losses,
-            ..Metadata::default()
-        };
-        let draft = codec::encode(ResumePoint::slot_start(confirmed), None, metadata);
-        Some(codec::decode(draft.into_members()))
+        let mut draft = codec::encode_again(self, changes);
+        if adoption.needs_snapshot {
+            codec::mark_snapshot_unfinished(&mut draft);
+        }
+        draft
     }
 }
 

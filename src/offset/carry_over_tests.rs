@@ -1,6 +1,7 @@
 use serde_json::{Map, Value, json};
 
 use super::*;
+use crate::offset::SnapshotState;
 
 /// An offset of change events at the LSN 100.
 fn members() -> Map<String, Value> {
@@ -85,24 +86,22 @@ fn a_supplied_offset_keeps_its_members_unless_they_mislead() {
 }
 
 #[test]
-fn an_heir_changes_only_the_stamp() {
-    let inherited = codec::decode(members()).inherited(StartStamp {
-        started_ms: 6,
-        ..StartStamp::default()
-    });
-    let draft = codec::encode_again(&inherited, Metadata::default());
-    assert_eq!(changed(draft), "started_ms");
-}
-
-#[test]
-fn another_host_passes_on_nothing_that_counts_as_delivered() {
+fn an_adopted_offset_keeps_every_member_but_the_stamp() {
     let offset = codec::decode(members());
-    let here = offset.metadata.identity.clone().unwrap();
-    let inherited = offset
-        .for_other_host(here, Lsn::MIN, offset.metadata.stamp)
-        .unwrap();
-    assert_eq!(
-        changed(codec::encode_again(&inherited, Metadata::default())),
-        "lsn unknown wal publication snapshots source_time_us stopped_behind"
-    );
+    let stamp = StartStamp {
+        started_ms: 6,
+        routing: 1,
+        ..StartStamp::default()
+    };
+    let draft = offset.adopted(stamp, Adoption::default());
+    assert_eq!(changed(draft), "started_ms");
+
+    let for_other_topics = Adoption {
+        needs_snapshot: true,
+        has_gap: true,
+    };
+    let draft = offset.adopted(stamp, for_other_topics);
+    let stored = codec::decode(draft.clone().into_members()).stored.unwrap();
+    assert_eq!(stored.snapshot, SnapshotState::Unfinished);
+    assert_eq!(changed(draft), "started_ms drift");
 }

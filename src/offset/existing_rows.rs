@@ -17,7 +17,7 @@ pub(crate) enum ExistingRowsLoss {
     UnknownRules,
     /// A snapshot was unfinished or due, and the connector streams without it.
     AbandonedSnapshot,
-    /// An inherited offset has replaced a snapshot. With Debezium, a new name is the usual way to get one.
+    /// Only in 0.9.0 and earlier: an inherited offset has replaced a snapshot.
     Renamed,
     /// The snapshot of a table in the initial load has failed or was stopped.
     IncompleteLoad,

@@ -31,7 +31,10 @@ impl TestOffset {
         let metadata = Metadata {
             mode: Some(Mode::of(writer)),
             identity: Some(self.identity),
-            stamp: stamp(writer, 1),
+            stamp: StartStamp {
+                started_ms: 1,
+                ..OffsetState::new(writer).stamp
+            },
             horizon: Some(self.horizon.encode()),
             wal_evidence: self.wal_evidence,
             snapshots: self.snapshots,
@@ -42,7 +45,7 @@ impl TestOffset {
             None => codec::encode_unfinished_snapshot(metadata),
         };
         let mut offsets = LoadedOffsets::none(here);
-        offsets.next_stamp = stamp(reader, 2);
+        offsets.host = Some(reader.recovery.host_checksum);
         let key = codec::key(&writer.name, &writer.topic_prefix);
         if key == codec::key(&reader.name, &reader.topic_prefix) {
             offsets.own = Some(Arc::new(codec::decode(draft.into_members())));
@@ -54,12 +57,5 @@ impl TestOffset {
                 .push(OtherOffset::decode(&key, found, &reader.slot.name).unwrap());
         }
         offsets
-    }
-}
-
-fn stamp(connector: &SourceConnector, started_ms: i64) -> StartStamp {
-    StartStamp {
-        started_ms,
-        ..OffsetState::new(connector).stamp
     }
 }

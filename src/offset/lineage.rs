@@ -1,25 +1,24 @@
-//! An offset belongs to its slot, so a connector with a new name or `topic.prefix` inherits the newest offset
-//! that names the slot. The old offset stays.
+//! Decides whose slot it is. The *owner* of a slot is the connector with the newest offset that names it. A connector
+//! is a name and a `topic.prefix`, and only `offsets adopt` moves an offset to another one.
 //!
-//! LSNs cannot order those offsets: an unfinished snapshot has none, an idle slot gives several offsets the same
-//! one, and a restore turns them back. Each offset therefore has a [`StartStamp`].
+//! Several offsets can name a slot: 0.9.0 and earlier left the old one behind after a rename, and a slot can be
+//! dropped and created again. LSNs cannot order them: an unfinished snapshot has none, an idle slot gives several
+//! offsets the same one, and a restore turns them back. Each offset therefore has a [`StartStamp`].
 //!
-//! Servers from one image have the same system identifier, so only the configured host tells their slots apart.
-//! A server can also get a new host name. The offset of another host therefore passes on what hides values,
-//! but nothing that counts as delivered.
+//! Servers from one image have the same system identifier, and one server can have several host names. The offset of
+//! another host therefore counts only if its position shows that it was read from this slot.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::{
-    ExistingRowsLoss, HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset,
-    Ownership, SlotFacts, SnapshotState, StoredOffset,
+    HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership, SlotFacts,
+    SnapshotState, StoredOffset,
 };
 use crate::common::error::Failure;
 use crate::common::lasting_losses::LastingLosses;
-use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
-use crate::config::{SnapshotMode, SourceConnector};
+use crate::config::SourceConnector;
 
 /// Describes the start that has stored an offset. Offsets of Debezium and of 0.6.0 or earlier have the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,7 +29,7 @@ pub(crate) struct StartStamp {
     pub(crate) routing: u32,
     /// The checksum of the configured hosts and ports. Offsets of 0.7.0 or earlier lack it.
     pub(super) host: Option<u32>,
-    /// This start or an earlier one has left out the existing rows, under `snapshot.mode=no_data`.
+    /// A start has left out the existing rows, under `snapshot.mode=no_data`. Only 0.9.0 and earlier set it.
     pub(super) has_skipped_snapshot: bool,
 }
 
@@ -38,18 +37,6 @@ impl StartStamp {
     /// An unknown host counts as the same.
     pub(crate) fn is_of_host(self, host: Option<u32>) -> bool {
         self.host.zip(host).is_none_or(|(own, other)| own == other)
-    }
-}
-
-impl Offset {
-    /// Why an heir's topics may lack the rows that precede this offset. `None` if the offset already has a
-    /// possible loss of the rows of all its tables, whose cause is more specific.
-    fn loss_for_heir(&self) -> Option<ExistingRowsLoss> {
-        let stored = self.metadata.possible_losses.as_ref();
-        match stored.and_then(|stored| stored.existing_rows) {
-            None | Some(ExistingRowsLoss::IncompleteLoad) => Some(ExistingRowsLoss::Renamed),
-            Some(_) => None,
-        }
     }
 }
 
@@ -66,95 +53,31 @@ pub(crate) struct Location {
 pub(crate) struct LoadedOffsets {
     pub(super) here: Location,
     pub(super) own: Option<Arc<Offset>>,
-    /// The offsets of other connectors. They are only sure to be read if the connector may inherit one.
+    /// The offsets of other connectors, if they were read; see [`OffsetStore::load_candidates`].
     pub(crate) others: Vec<OtherOffset>,
-    pub(super) next_stamp: StartStamp,
+    /// The checksum of the connector's configured hosts.
+    pub(super) host: Option<u32>,
 }
 
-/// The offset from which a connector continues, and how it relates to the last one that has used its slot.
+/// The offset from which a connector continues.
 #[derive(Debug, Clone)]
 pub(crate) struct Lineage {
     here: OffsetIdentity,
-    /// The connector's own offset, or the inherited one.
     pub(crate) offset: Option<Arc<Offset>>,
     /// The position in that offset.
     pub(crate) stored: Option<StoredOffset>,
-    /// The name of the connector whose offset is inherited.
-    pub(crate) predecessor: Option<String>,
-    /// The `topic.prefix` under which the slot was last used, if that is another one.
-    pub(crate) last_prefix: Option<String>,
-    /// The slot was also used under the connector's present prefix.
-    pub(crate) has_used_prefix: bool,
-    /// Why the inherited offset is no substitute for a snapshot.
-    pub(crate) loss: Option<ExistingRowsLoss>,
-    /// The slot's offset was stored for another host, and so perhaps for a copy of this server.
-    pub(crate) is_from_other_host: bool,
-}
-
-/// A connector that is about to use an inactive slot.
-struct Successor {
-    here: OffsetIdentity,
-    mode: Mode,
-    routing: u32,
-    host: Option<u32>,
-    /// The stamp of its own offset, if it has one.
-    own: Option<StartStamp>,
-    /// The slot's confirmed LSN.
-    confirmed: Lsn,
-}
-
-impl Successor {
-    /// The newest offset that names the slot on this host, unless that is the connector's own.
-    fn newest<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
-        // Among offsets without a stamp, one that the slot has not passed supersedes an unfinished snapshot.
-        let order = |it: &&OtherOffset| (it.stamp.started_ms, !self.has_passed(it), it.lsn);
-        let of_slot = others
-            .iter()
-            .filter(|it| it.has_slot_of(&self.here) && it.stamp.is_of_host(self.host));
-        let newest = of_slot.max_by_key(order)?;
-        let own_ms = self.own.map(|own| own.started_ms);
-        (Some(newest.stamp.started_ms) > own_ms).then_some(newest)
-    }
-
-    /// An offset that the connector could inherit if it had the same host. Among several, the one nearest to
-    /// the slot is this server's, if any is.
-    fn of_other_host<'o>(&self, others: &'o [OtherOffset]) -> Option<&'o OtherOffset> {
-        others
-            .iter()
-            .filter(|it| it.has_slot_of(&self.here) && !it.stamp.is_of_host(self.host))
-            .filter(|it| self.own.is_none() && self.may_inherit(it))
-            .max_by_key(|it| (it.lsn.map(Reverse), it.stamp.started_ms))
-    }
-
-    /// Whether the connector has no offset, and the last one that has used the slot, on any host, has not
+    /// The connector has no offset, and a [possible owner](LoadedOffsets::possible_owners) of its slot has not
     /// finished its snapshot.
-    fn abandons_snapshot(&self, others: &[OtherOffset]) -> bool {
-        let last = others
-            .iter()
-            .filter(|other| other.has_slot_of(&self.here))
-            .max_by_key(|other| (other.stamp.started_ms, !self.has_passed(other), other.lsn));
-        // The last one may have run on a copy of this server.
-        let candidates = [last, self.newest(others), self.of_other_host(others)];
-        self.own.is_none()
-            && candidates
-                .into_iter()
-                .flatten()
-                .any(OtherOffset::has_unfinished_snapshot)
-    }
+    pub(crate) follows_unfinished_snapshot: bool,
+}
 
-    fn has_passed(&self, other: &OtherOffset) -> bool {
-        other.lsn.is_some_and(|lsn| lsn < self.confirmed)
-    }
-
-    fn may_inherit(&self, newest: &OtherOffset) -> bool {
-        // With another routing, the events since the connector's own offset may have gone to other topics.
-        let is_same_connector = self.own.is_none() || newest.stamp.routing == self.routing;
-        is_same_connector
-            && !self.has_passed(newest)
-            && newest.mode == self.mode
-            && !newest.lacks_tables
-            && newest.identity.timeline <= self.here.timeline
-    }
+/// Orders the offsets of a slot from the oldest to the newest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Recency {
+    started_ms: i64,
+    /// The slot has not passed the offset.
+    is_resumable: bool,
+    lsn: Option<Lsn>,
 }
 
 impl LoadedOffsets {
@@ -164,97 +87,114 @@ impl LoadedOffsets {
             here,
             own: None,
             others: Vec::new(),
-            next_stamp: StartStamp::default(),
+            host: None,
         }
     }
 
-    /// Chooses the offset from which the connector continues. The caller must check the slot's owner before it
-    /// stores an inherited one.
     pub(crate) fn lineage(&self, connector: &SourceConnector) -> Lineage {
         let mode = Mode::of(connector);
-        let mut lineage = Lineage {
+        let stored = self.own.as_ref().and_then(|own| own.position_in(mode));
+        Lineage {
             here: self.here.identity.clone(),
             offset: self.own.clone(),
-            stored: self.own.as_ref().and_then(|own| own.position_in(mode)),
-            predecessor: None,
-            last_prefix: None,
-            has_used_prefix: false,
-            loss: None,
-            is_from_other_host: false,
-        };
-        let Some(successor) = self.successor(connector, lineage.stored.as_ref()) else {
-            return lineage;
-        };
-        let newest = successor.newest(&self.others);
-        let prefix = &connector.topic_prefix;
-        lineage.last_prefix = newest
-            .map(|other| other.topic_prefix.clone())
-            .filter(|last| last != prefix);
-        lineage.has_used_prefix = lineage.stored.is_some()
-            || self
-                .others
-                .iter()
-                .any(|other| other.has_slot_of(&successor.here) && other.topic_prefix == *prefix);
-        lineage.loss = successor
-            .abandons_snapshot(&self.others)
-            .then_some(ExistingRowsLoss::AbandonedSnapshot);
-        let (from, inherited) = if let Some(from) =
-            newest.filter(|other| successor.may_inherit(other))
-            && let Some(offset) = &from.offset
-        {
-            // The heir continues an unfinished snapshot.
-            lineage.loss = offset.loss_for_heir();
-            (from, Some(offset.inherited(self.next_stamp)))
-        } else if let Some(from) = successor.of_other_host(&self.others)
-            && let Some(offset) = &from.offset
-        {
-            lineage.is_from_other_host = true;
-            lineage.loss.get_or_insert(ExistingRowsLoss::NoOffset);
-            (
-                from,
-                offset.for_other_host(successor.here, successor.confirmed, self.next_stamp),
-            )
-        } else {
-            return lineage;
-        };
-        if let Some(inherited) = inherited {
-            lineage.predecessor = Some(from.connector.clone());
-            lineage.stored = inherited.stored.clone().ok();
-            lineage.offset = Some(Arc::new(inherited));
+            follows_unfinished_snapshot: stored.is_none()
+                && self
+                    .possible_owners()
+                    .into_iter()
+                    .any(OtherOffset::has_unfinished_snapshot),
+            stored,
         }
-        lineage
     }
 
-    /// `None` unless the slot may have moved on under another name. `stored` is the connector's own position.
-    fn successor(
-        &self,
-        connector: &SourceConnector,
-        stored: Option<&StoredOffset>,
-    ) -> Option<Successor> {
-        let slot = self
-            .here
-            .slot
-            .as_ref()
-            .filter(|slot| slot.holder.is_none())?;
-        let confirmed = slot.confirmed?;
-        let may_have_predecessor = match stored {
-            Some(own) => {
-                own.snapshot == SnapshotState::Unfinished
-                    || own.position.map(ResumePoint::lsn) < Some(confirmed)
-            }
-            // A wait for a table ends with a snapshot of its own.
-            None => self.own.as_deref().and_then(Offset::table_wait).is_none(),
+    /// The offset of the slot's owner, if that is another connector. A missing slot has no owner, and the holder of
+    /// an active one identifies itself.
+    pub(crate) fn owner(&self) -> Option<&OtherOffset> {
+        self.newer_offsets()
+            .filter(|other| {
+                other.stamp.is_of_host(self.host)
+                    || (other.lsn.is_some() && other.lsn == self.confirmed() && !self.is_in_step())
+            })
+            .max_by_key(|other| self.recency(other))
+    }
+
+    /// The offsets of other hosts that fit this slot, but may as well be those of a copy of this server.
+    pub(crate) fn possible_owners(&self) -> Vec<&OtherOffset> {
+        self.newer_offsets()
+            .filter(|other| {
+                !other.stamp.is_of_host(self.host)
+                    && !self.is_in_step()
+                    && !self.has_passed(other.lsn)
+                    && other.lsn <= Some(self.here.wal_position)
+            })
+            .collect()
+    }
+
+    /// The slot's confirmed LSN.
+    pub(crate) fn confirmed(&self) -> Option<Lsn> {
+        self.here.slot.as_ref()?.confirmed
+    }
+
+    /// Whether the slot is confirmed beyond an offset at `lsn`.
+    pub(crate) fn has_passed(&self, lsn: Option<Lsn>) -> bool {
+        lsn.is_some() && lsn < self.confirmed()
+    }
+
+    pub(crate) fn recency(&self, other: &OtherOffset) -> Recency {
+        Recency {
+            started_ms: other.stamp.started_ms,
+            is_resumable: !self.has_passed(other.lsn),
+            lsn: other.lsn,
+        }
+    }
+
+    /// Whether `other` has used the slot after the connector, or the connector has never used it.
+    pub(crate) fn is_newer_than_own(&self, other: &OtherOffset) -> bool {
+        let Some(own) = self.own_of_slot() else {
+            return true;
         };
-        (may_have_predecessor && connector.snapshot.mode != SnapshotMode::InitialOnly).then(|| {
-            Successor {
-                here: self.here.identity.clone(),
-                mode: Mode::of(connector),
-                routing: self.next_stamp.routing,
-                host: self.next_stamp.host,
-                own: self.own.as_ref().map(|own| own.metadata.stamp),
-                confirmed,
-            }
+        let own_ms = own.metadata.stamp.started_ms;
+        if own_ms != 0 {
+            return other.stamp.started_ms > own_ms;
+        }
+        // Debezium stores no stamp, and may have run after any offset that has one.
+        let own_position = (!self.has_passed(own.lsn()), own.lsn());
+        (!self.has_passed(other.lsn), other.lsn) > own_position
+    }
+
+    fn newer_offsets(&self) -> impl Iterator<Item = &OtherOffset> {
+        self.others.iter().filter(|other| {
+            self.has_idle_slot()
+                && other.has_slot_of(&self.here.identity)
+                && self.is_newer_than_own(other)
         })
+    }
+
+    fn has_idle_slot(&self) -> bool {
+        let database = &self.here.identity.database;
+        self.here.slot.as_ref().is_some_and(|slot| {
+            slot.holder.is_none() && slot.database.as_ref().is_none_or(|name| name == database)
+        })
+    }
+
+    /// The connector's offset, unless it names another slot, or only records a wait. Debezium's offsets name none.
+    fn own_of_slot(&self) -> Option<&Offset> {
+        self.own.as_deref().filter(|own| {
+            let identity = own.metadata.identity.as_ref();
+            !own.members.is_only_table_wait()
+                && identity.is_none_or(|identity| identity.has_slot_of(&self.here.identity))
+        })
+    }
+
+    /// Whether the connector can stream from its offset, so that no other one has consumed anything since.
+    fn is_in_step(&self) -> bool {
+        let (Some(own), Some(slot)) = (self.own_of_slot(), &self.here.slot) else {
+            return false;
+        };
+        let is_streaming = own
+            .stored
+            .as_ref()
+            .is_ok_and(|stored| stored.snapshot != SnapshotState::Unfinished);
+        is_streaming && !slot.is_invalidated() && !self.has_passed(own.lsn())
     }
 }
 
@@ -266,11 +206,12 @@ impl OffsetStore {
             here,
             own: self.loaded.clone(),
             others: self.others.clone(),
-            next_stamp: self.next_stamp(),
+            host: self.state.stamp.host,
         }
     }
 
-    /// As [`OffsetStore::loaded_at`], but also reads the other offsets if the connector may inherit one of them.
+    /// As [`OffsetStore::loaded_at`], but also reads the other offsets if one of them may own the slot. That takes a
+    /// read of the whole topic, which an ordinary restart must not need.
     pub(crate) async fn load_candidates(
         &mut self,
         connector: &SourceConnector,
@@ -278,22 +219,19 @@ impl OffsetStore {
     ) -> Result<LoadedOffsets, Failure> {
         let loaded = self.loaded_at(here);
         // For a connector without an offset, they were read already.
-        let stored = self
+        let has_offset = self
             .loaded()
-            .and_then(|own| own.position_in(self.state.mode));
-        if stored.is_none() || loaded.successor(connector, stored.as_ref()).is_none() {
+            .is_some_and(|own| !own.members.is_only_table_wait());
+        let is_ordinary = loaded.is_in_step() && !connector.slot.drop_on_stop;
+        if !has_offset || !loaded.has_idle_slot() || is_ordinary {
             return Ok(loaded);
         }
         self.load_others().await?;
         Ok(self.loaded_at(loaded.here))
     }
 
-    /// Lets later offsets continue from the one that `lineage` has chosen, and initializes `ownership` from it.
+    /// Lets later offsets continue from the one in `lineage`, and initializes `ownership` from it.
     pub(crate) fn continue_from(&mut self, lineage: &Lineage, ownership: Ownership) {
-        if lineage.predecessor.is_some() {
-            self.loaded.clone_from(&lineage.offset);
-            self.lacks_tables = false;
-        }
         self.identify(lineage.here.clone());
         self.recall(ownership, lineage.stored.as_ref());
     }
@@ -316,7 +254,7 @@ impl OffsetStore {
     }
 
     /// The offsets with unfinished snapshots that the connector's own offset has superseded. Without that
-    /// offset, a start could inherit one of them.
+    /// offset, one of them would own the slot again.
     pub(crate) async fn superseded_snapshots(&mut self) -> Result<Vec<&OtherOffset>, Failure> {
         self.load_even_if_invalid().await?;
         let Some(own) = self.loaded() else {
@@ -339,11 +277,6 @@ impl OffsetStore {
         Ok(self.others.iter().filter(is_superseded).collect())
     }
 
-    /// Stores with each later offset whether the existing rows were left out.
-    pub(crate) fn set_snapshot_skipped(&mut self, is_skipped: bool) {
-        self.state.stamp.has_skipped_snapshot = is_skipped;
-    }
-
     /// The stamp for the offsets that follow the loaded ones.
     pub(super) fn next_stamp(&self) -> StartStamp {
         let others = self.others.iter().map(|other| other.stamp);
@@ -352,7 +285,6 @@ impl OffsetStore {
         let later = stamps.map(|stamp| stamp.started_ms.saturating_add(1));
         StartStamp {
             started_ms: later.fold(wall_clock_ms(), i64::max),
-            has_skipped_snapshot: loaded.is_some_and(|it| it.has_skipped_snapshot),
             ..self.state.stamp
         }
     }
@@ -361,7 +293,8 @@ impl OffsetStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offset::{StoredLosses, codec};
+    use crate::common::lsn::ResumePoint;
+    use crate::offset::{Metadata, codec};
 
     /// An LSN of 0 stands for an unfinished snapshot.
     fn offset(name: &str, lsn: u64, started_ms: i64) -> OtherOffset {
@@ -370,129 +303,118 @@ mod tests {
         offset
     }
 
-    /// For a slot that is confirmed up to 20.
-    fn successor(own: Option<StartStamp>) -> Successor {
-        Successor {
-            here: offset("", 0, 0).identity,
-            mode: Mode::Outbox,
-            routing: 0,
+    /// For a connector without an offset, on a slot that is confirmed up to 20. The WAL ends at 50.
+    fn loaded(others: Vec<OtherOffset>) -> LoadedOffsets {
+        let here = Location {
+            identity: offset("", 0, 0).identity,
+            slot: Some(SlotFacts {
+                confirmed: Lsn::new(20),
+                ..SlotFacts::default()
+            }),
+            wal_position: Lsn::new(50).unwrap(),
+        };
+        LoadedOffsets {
+            here,
+            own: None,
+            others,
             host: Some(1),
-            own,
-            confirmed: Lsn::new(20).unwrap(),
         }
     }
 
-    fn inherited(own: Option<StartStamp>, others: &[OtherOffset]) -> Option<&str> {
-        let successor = successor(own);
-        let newest = successor.newest(others)?;
-        successor.may_inherit(newest).then_some(&*newest.connector)
+    fn with_own(mut offsets: LoadedOffsets, own: &OtherOffset) -> LoadedOffsets {
+        let metadata = Metadata {
+            mode: Some(own.mode),
+            identity: Some(own.identity.clone()),
+            stamp: own.stamp,
+            ..Metadata::default()
+        };
+        let draft = codec::encode(
+            ResumePoint::restored(own.lsn.unwrap(), None),
+            None,
+            metadata,
+        );
+        offsets.own = Some(Arc::new(codec::decode(draft.into_members())));
+        offsets
+    }
+
+    fn owner(offsets: &LoadedOffsets) -> Option<&str> {
+        offsets.owner().map(|owner| owner.connector.as_str())
     }
 
     #[test]
-    fn the_newest_offset_is_inherited_unless_the_slot_has_passed_it() {
+    fn the_newest_offset_owns_the_slot() {
         for (case, a, b, expected) in [
-            ("renamed twice", (10, 1), (20, 2), Some("b")),
-            ("an idle slot", (20, 2), (20, 1), Some("a")),
-            ("a restore", (90, 1), (20, 2), Some("b")),
-            ("a superseded snapshot", (0, 1), (20, 2), Some("b")),
-            ("a later snapshot", (20, 1), (0, 2), Some("b")),
-            ("the newest was reset", (5, 1), (10, 2), None),
-            ("the slot was advanced", (0, 1), (10, 2), None),
-            ("released, renamed", (30, 0), (20, 0), Some("a")),
-            ("released, superseded", (20, 0), (0, 0), Some("a")),
-            ("released, started over", (0, 0), (10, 0), Some("a")),
+            ("renamed", (10, 1), (20, 2), "b"),
+            ("an idle slot", (20, 2), (20, 1), "a"),
+            ("a restore", (90, 1), (20, 2), "b"),
+            ("a superseded snapshot", (0, 1), (20, 2), "b"),
+            ("a later snapshot", (20, 1), (0, 2), "b"),
+            ("the slot was advanced", (0, 1), (10, 2), "b"),
+            ("no stamps, renamed", (30, 0), (20, 0), "a"),
+            ("no stamps, superseded", (20, 0), (0, 0), "a"),
+            ("no stamps, started over", (0, 0), (10, 0), "a"),
         ] {
-            let others = [offset("a", a.0, a.1), offset("b", b.0, b.1)];
-            assert_eq!(inherited(None, &others), expected, "{case}");
+            let offsets = loaded(vec![offset("a", a.0, a.1), offset("b", b.0, b.1)]);
+            assert_eq!(owner(&offsets), Some(expected), "{case}");
         }
     }
 
     #[test]
-    fn an_offset_that_the_connector_could_not_resume_from_is_not_inherited() {
-        let changes: [fn(&mut OtherOffset); 5] = [
-            |it| it.identity.slot.push('2'),
-            |it| it.identity.system_id.push('2'),
-            |it| it.identity.timeline += 1,
-            |it| it.mode = Mode::ChangeEvents,
-            |it| it.lacks_tables = true,
+    fn only_an_idle_slot_of_the_same_cluster_and_database_has_an_owner() {
+        let changes: [fn(&mut LoadedOffsets); 6] = [
+            |offsets| offsets.others[0].identity.slot.push('2'),
+            |offsets| offsets.others[0].identity.system_id.push('2'),
+            |offsets| offsets.others[0].identity.database.push('2'),
+            |offsets| offsets.here.slot = None,
+            |offsets| offsets.here.slot.as_mut().unwrap().holder = Some("a".to_owned()),
+            |offsets| offsets.here.slot.as_mut().unwrap().database = Some("b".to_owned()),
         ];
         for change in changes {
-            let mut others = [offset("a", 20, 1)];
-            change(&mut others[0]);
-            assert_eq!(inherited(None, &others), None, "{others:?}");
+            let mut offsets = loaded(vec![offset("a", 20, 1)]);
+            offsets.here.identity.timeline += 1;
+            assert_eq!(owner(&offsets), Some("a"));
+            change(&mut offsets);
+            assert_eq!(owner(&offsets), None, "{offsets:?}");
         }
     }
 
     #[test]
-    fn an_earlier_name_inherits_only_a_later_offset_with_its_routing() {
-        let own = |started_ms| Some(offset("a", 10, started_ms).stamp);
-        let mut others = [offset("b", 20, 2)];
-        assert_eq!(inherited(own(1), &others), Some("b"));
-        assert_eq!(inherited(own(3), &others), None);
-        others[0].stamp.routing = 7;
-        assert_eq!(inherited(own(1), &others), None);
-        assert_eq!(inherited(None, &others), Some("b"));
-    }
-
-    #[test]
-    fn another_hosts_offset_is_neither_inherited_nor_hides_ours() {
-        let mut others = [offset("a", 20, 1), offset("b", 30, 2)];
-        for (host, expected) in [(None, "b"), (Some(1), "b"), (Some(2), "a")] {
-            others[1].stamp.host = host;
-            assert_eq!(inherited(None, &others), Some(expected));
-        }
-        assert_eq!(inherited(None, &others[1..]), None);
-        others[0].stamp.host = Some(3);
-        assert_eq!(
-            successor(None).of_other_host(&others).unwrap().connector,
-            "a"
-        );
-        assert!(
-            successor(Some(others[0].stamp))
-                .of_other_host(&others)
-                .is_none()
-        );
-    }
-
-    #[test]
-    fn every_heir_has_a_possible_loss_in_all_tables() {
-        for (existing_rows, expected) in [
-            (None, Some(ExistingRowsLoss::Renamed)),
-            (
-                Some(ExistingRowsLoss::IncompleteLoad),
-                Some(ExistingRowsLoss::Renamed),
-            ),
-            (Some(ExistingRowsLoss::OtherTransforms), None),
+    fn a_connector_keeps_its_slot_until_another_one_has_used_it_later() {
+        for (case, own, other, is_lost) in [
+            ("the new name", (20, 2), (10, 1), false),
+            ("the new name after a gap", (15, 2), (10, 1), false),
+            ("the earlier name", (10, 1), (20, 2), true),
+            ("the earlier name of an idle slot", (20, 1), (20, 2), true),
+            ("Debezium has run last", (15, 0), (10, 1), false),
+            ("Debezium has run first", (15, 0), (20, 1), true),
         ] {
-            let mut offset = codec::decode(serde_json::Map::new());
-            offset.metadata.possible_losses = Some(StoredLosses {
-                existing_rows,
-                ..StoredLosses::default()
-            });
-            assert_eq!(offset.loss_for_heir(), expected, "{existing_rows:?}");
+            let offsets = loaded(vec![offset("other", other.0, other.1)]);
+            let offsets = with_own(offsets, &offset("own", own.0, own.1));
+            assert_eq!(owner(&offsets).is_some(), is_lost, "{case}");
         }
+        let mut of_other_slot = offset("own", 20, 2);
+        of_other_slot.identity.slot.push('2');
+        let offsets = with_own(loaded(vec![offset("other", 20, 1)]), &of_other_slot);
+        assert_eq!(owner(&offsets), Some("other"));
     }
 
     #[test]
-    fn an_unfinished_snapshot_counts_on_any_host_until_a_later_start_has_replaced_it() {
-        let elsewhere = |lsn, started_ms| {
-            let mut other = offset("a", lsn, started_ms);
-            other.stamp.host = Some(99);
-            other
-        };
-        for (others, expected) in [
-            (vec![elsewhere(0, 1)], true),
-            (vec![offset("a", 0, 1)], true),
-            (vec![elsewhere(20, 1)], false),
-            (vec![elsewhere(20, 1), elsewhere(0, 2)], true),
-            (vec![elsewhere(0, 1), elsewhere(20, 2)], false),
+    fn an_offset_of_another_host_counts_only_at_the_slots_position() {
+        for (lsn, is_owner, is_possible) in [
+            (0, false, true),
+            (10, false, false),
+            (20, true, true),
+            (30, false, true),
+            (60, false, false),
         ] {
-            assert_eq!(
-                successor(None).abandons_snapshot(&others),
-                expected,
-                "{others:?}"
-            );
-            assert!(!successor(Some(others[0].stamp)).abandons_snapshot(&others));
+            let mut other = offset("other", lsn, 2);
+            other.stamp.host = Some(2);
+            let offsets = loaded(vec![other]);
+            assert_eq!(owner(&offsets).is_some(), is_owner, "{lsn}");
+            assert_eq!(offsets.possible_owners().is_empty(), !is_possible, "{lsn}");
+
+            let offsets = with_own(offsets, &offset("own", 20, 1));
+            assert!(owner(&offsets).is_none() && offsets.possible_owners().is_empty());
         }
     }
 }

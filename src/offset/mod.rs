@@ -45,6 +45,7 @@ use std::time::Duration;
 
 use backend::Backend;
 pub(crate) use backlog::Backlog;
+pub(crate) use carry_over::Adoption;
 pub(crate) use codec::row_keys;
 use draft::Draft;
 pub(crate) use existing_rows::ExistingRowsLoss;
@@ -218,7 +219,7 @@ impl OffsetStore {
         self.state.stamp = self.next_stamp();
     }
 
-    /// The offset that [`OffsetStore::load`] has read, or that the connector has inherited since.
+    /// The offset that [`OffsetStore::load`] has read.
     pub(crate) fn loaded(&self) -> Option<&Offset> {
         self.loaded.as_deref()
     }

@@ -1,11 +1,13 @@
-//! Shows, replaces and deletes an offset at an operator's request. [`carry_over`](super::carry_over) says
+//! Shows, replaces, adopts and deletes an offset at an operator's request. [`carry_over`](super::carry_over) says
 //! what becomes of each member.
 
 use serde_json::{Map, Value};
 
 use super::draft::Draft;
 use super::others::ReadScope;
-use super::{Mode, OffsetStore, PossibleLoss, SnapshotState, StoredOffset, codec};
+use super::{
+    Adoption, Mode, Offset, OffsetStore, PossibleLoss, SnapshotState, StoredOffset, codec,
+};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -67,6 +69,16 @@ impl OffsetStore {
         self.note_lost_tables();
         let draft = self.state.set(self.loaded.as_deref(), at);
         self.replace(draft).await
+    }
+
+    /// Overwrites the offset with that of another connector. Call this after [`OffsetStore::load_others`], so that
+    /// the new offset counts as the newest of its slot.
+    ///
+    /// # Errors
+    /// The offset may not be stored.
+    pub(crate) async fn adopt(&self, offset: &Offset, adoption: Adoption) -> Result<(), Failure> {
+        let draft = offset.adopted(self.next_stamp(), adoption);
+        self.backend.write(Some(draft)).await
     }
 
     /// Reads the stored offset without decoding it, in Debezium's format.

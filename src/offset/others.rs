@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::lineage::StartStamp;
-use super::{Mode, Offset, OffsetIdentity, OffsetStore, OwnTables, codec};
+use super::{Mode, Offset, OffsetIdentity, OffsetStore, OwnTables, WalEvidence, codec};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 
@@ -59,7 +59,7 @@ pub(crate) struct OtherOffset {
     /// The record with its tables is missing or damaged, so it may have any table.
     pub(crate) lacks_tables: bool,
     pub(crate) stamp: StartStamp,
-    /// The whole offset if it has the connector's `slot.name`, and so may be inherited.
+    /// The whole offset if it has the connector's `slot.name`.
     pub(super) offset: Option<Arc<Offset>>,
 }
 
@@ -117,7 +117,11 @@ impl OtherOffset {
     }
 
     pub(crate) fn has_slot_of(&self, here: &OffsetIdentity) -> bool {
-        self.has_database_of(here) && self.identity.slot == here.slot
+        self.identity.has_slot_of(here)
+    }
+
+    pub(crate) fn wal_evidence(&self) -> Option<WalEvidence> {
+        self.offset.as_ref()?.wal_evidence()
     }
 }
 
@@ -140,16 +144,6 @@ impl OffsetStore {
         self.read_with_others(ReadScope::All).await?;
         self.follow_renamed_database();
         Ok(())
-    }
-
-    /// The loaded offsets of other connectors that name the slot given to
-    /// [`OffsetStore::identify`].
-    pub(crate) fn others_of_slot(&self) -> Vec<&OtherOffset> {
-        let here = self.state.identity.as_ref();
-        let others = self.others.iter();
-        others
-            .filter(|other| here.is_some_and(|here| other.has_slot_of(here)))
-            .collect()
     }
 }
 

@@ -130,6 +130,15 @@ pub(crate) struct OffsetIdentity {
     pub(crate) database: String,
 }
 
+impl OffsetIdentity {
+    /// The timeline does not count, because a slot can survive a failover.
+    pub(super) fn has_slot_of(&self, other: &Self) -> bool {
+        self.system_id == other.system_id
+            && self.database == other.database
+            && self.slot == other.slot
+    }
+}
+
 /// A position inside a transaction: the events up to `lsn` are delivered, the rest are not.
 /// Debezium stores such offsets, and so does walpost when it commits a large transaction in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

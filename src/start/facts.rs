@@ -1,9 +1,9 @@
 //! What the plan of a start is based on. [`StartupFacts::new`] derives it from the [`Readings`], without I/O.
 
 use super::decision::{Decision, Policy, ServerFacts, SlotFate};
+use super::position;
 use super::rules::StartupState;
 use super::slot_owner::OwnerWarning;
-use super::{inheritance, position};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -31,7 +31,6 @@ pub(super) struct Findings {
     // These have the same meaning in `StartupFacts`.
     pub(super) previous_slot: Option<String>,
     pub(super) past_timelines: Vec<(u32, Lsn)>,
-    pub(super) has_other_topics: bool,
     pub(super) has_waited: bool,
     pub(super) slot_has_all_rows: bool,
     pub(super) owner_warnings: Vec<OwnerWarning>,
@@ -52,10 +51,7 @@ pub(crate) struct StartupFacts {
     pub(super) mode: Mode,
     /// The configuration lets a recovery compare rows with Kafka.
     is_comparable: bool,
-    /// Whose offset applies.
     pub(crate) lineage: Lineage,
-    /// The slot's last change events went to other topics.
-    pub(super) has_other_topics: bool,
 
     // From that offset, as `position` has corrected it.
     pub(crate) stored: Option<StoredOffset>,
@@ -87,7 +83,7 @@ pub(crate) struct StartupFacts {
 }
 
 impl StartupFacts {
-    /// Chooses the offset that applies, and corrects its position. Nothing else assembles facts.
+    /// Decodes the offset, and corrects its position. Nothing else assembles facts.
     pub(super) fn new(connector: &SourceConnector, readings: &Readings) -> Self {
         let found = &readings.found;
         let lineage = readings.offsets.lineage(connector);
@@ -106,7 +102,6 @@ impl StartupFacts {
         let uncorrected = Self {
             mode: Mode::of(connector),
             is_comparable: crate::records::id_header(connector).is_ok(),
-            has_other_topics: found.has_other_topics,
             stored: lineage.stored.clone(),
             horizon,
             wal_evidence: offset.and_then(Offset::wal_evidence),
@@ -141,13 +136,8 @@ impl StartupFacts {
 
     /// Whether a start streams, takes a snapshot, waits or stops, unless it recovers.
     pub(crate) fn decide(&self, policy: &Policy) -> Decision {
-        let decided = self.with_state(policy, |state| state.decide());
-        decided.unwrap_or_else(|failure| {
-            Decision::Stop(match &self.lineage.predecessor {
-                Some(name) => failure.within(&format!("inherit the offset of {name:?}")),
-                None => failure,
-            })
-        })
+        self.with_state(policy, |state| state.decide())
+            .unwrap_or_else(Decision::Stop)
     }
 
     /// Why resuming could skip events, whatever the operator has chosen to accept, and what a recovery has
@@ -179,7 +169,6 @@ impl StartupFacts {
                 && self.snapshots.has_unfinished_load(),
             has_waited: self.has_waited,
             slot_has_all_rows: self.slot_has_all_rows,
-            heirs_snapshot: inheritance::reason_for_snapshot(self, policy),
         })
     }
 

@@ -7,7 +7,7 @@ use super::existing_rows::loss_if_rows_exist;
 use super::facts::{Findings, Readings};
 use super::publication::{self, SwitchCheck};
 use super::takeover::verify_takeover;
-use super::{RecoverOptions, StartupFacts, inheritance, location, position, slot_owner};
+use super::{RecoverOptions, StartupFacts, location, position, slot_owner};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::{SourceConnector, Worker};
@@ -69,10 +69,8 @@ impl Purpose {
                 Preconditions,
                 Publication,
             ],
-            Self::VerifyOutbox { may_decode_slot } if may_decode_slot => {
-                &[SlotOwner, Wal, Publication]
-            }
-            Self::VerifyOutbox { .. } => &[SlotOwner],
+            Self::VerifyOutbox { may_decode_slot } if may_decode_slot => &[Wal, Publication],
+            Self::VerifyOutbox { .. } => &[],
             Self::VerifyChanges | Self::ChangeOffset => &[Wal],
             Self::Only(steps) => steps,
         }
@@ -245,13 +243,10 @@ impl<'s> Gatherer<'s> {
         match (step, self.purpose) {
             // A standby instance has not read the offset, and gets here at each check of the slot.
             (_, Purpose::Run { .. }) if facts.is_slot_active() => {}
-            // A comparison confirms nothing, so the owner matters only if its offset is used.
-            (Step::SlotOwner, Purpose::VerifyOutbox { .. })
-                if facts.lineage.predecessor.is_none() => {}
             (Step::SlotOwner, _) => {
-                let others = &self.readings.offsets.others;
+                let offsets = &self.readings.offsets;
                 found.owner_warnings =
-                    slot_owner::verify(session, connector, facts, others).await?;
+                    slot_owner::verify(session, connector, facts, offsets).await?;
             }
             (Step::Wal, Purpose::Run { command: None, .. }) => {
                 self.check_wal(connector, ProbedSlot::Own).await?
@@ -341,9 +336,6 @@ async fn query_for_offset(
 ) -> Result<Findings, Failure> {
     let mut found = Findings::default();
     let server = &facts.server;
-    if let Some(prefix) = facts.lineage.last_prefix.clone() {
-        found.has_other_topics = inheritance::topics_differ(session, connector, prefix).await?;
-    }
     let before = facts
         .stored
         .as_ref()

@@ -2,8 +2,8 @@
 //! offset, and changes neither the slot nor the publication.
 //!
 //! 1. `gather` takes the readings that the caller's purpose needs, in one order.
-//! 2. `facts` derives the facts from them: whose offset applies, and how far `position` rewinds it.
-//! 3. `plan` combines `rules`, `recovery`, `inheritance` and `existing_rows`, and may ask for one of the `probes`.
+//! 2. `facts` derives the facts from them, and `position` rewinds the offset if it must.
+//! 3. `plan` combines `rules`, `recovery` and `existing_rows`, and may ask for one of the `probes`.
 //!
 //! Steps 2 and 3 do no I/O, and `plan_tests` enumerates their inputs. A new rule belongs there, and any query for
 //! it in step 1 or in `publish/startup/probes`.
@@ -13,7 +13,6 @@ mod existing_rows;
 mod facts;
 mod gap_request;
 mod gather;
-mod inheritance;
 mod known_tables;
 mod plan;
 mod position;
@@ -28,7 +27,6 @@ pub(crate) use decision::{Decision, Policy, SlotFate};
 pub(crate) use facts::{StartupFacts, location, server_facts, slot_facts};
 pub(crate) use gap_request::{GapRequest, SlotContent, SlotStart, WalHistory};
 pub(crate) use gather::{Gatherer, Purpose, Step, gather};
-pub(crate) use inheritance::loss_if_replaced;
 pub(crate) use known_tables::{decode_tables, known_in, listing_in, warn_if_invalid};
 pub(crate) use plan::{NoPlan, Plan, Request, SlotAction, Start, plan};
 pub(crate) use position::wal_evidence_to_keep;

@@ -2,9 +2,8 @@
 //!
 //! A position only moves back, and never behind the slot's confirmed LSN, so no event is skipped.
 //!
-//! An heir's position is rewound to the slot's confirmed LSN, unless the server has its last commit. Any position
-//! is rewound to a fork that lost only idle WAL. A matching later commit, or a slot that is confirmed up to the
-//! position, overrides a fork.
+//! A position is rewound to a fork that lost only idle WAL. A matching later commit, or a slot that is confirmed up
+//! to the position, overrides a fork.
 
 use super::StartupFacts;
 use super::decision::{Policy, SlotFate};
@@ -40,7 +39,6 @@ pub(super) fn correct(
 
 fn compare_with_wal(facts: &mut StartupFacts, connector: &SourceConnector, found: &Findings) {
     let Some((evidence, _)) = comparable_evidence(facts, connector) else {
-        distrust_inherited_position(facts, connector);
         return;
     };
     match &found.replayed {
@@ -48,8 +46,6 @@ fn compare_with_wal(facts: &mut StartupFacts, connector: &SourceConnector, found
             if replayed.lacks_publication {
                 // An undecodable change shows no restore, but it is a gap on either side of the offset.
                 facts.decoded_gap = Some(Gap::NoPublication);
-            } else if replayed.seen.last.is_none() && replayed.seen.partial.is_none() {
-                distrust_inherited_position(facts, connector);
             }
         }
         // The server has other commits, or its WAL ends before that of the evidence.
@@ -114,18 +110,6 @@ fn set_timeline_of(facts: &mut StartupFacts, lsn: u64) {
         .and_then(|stored| stored.identity.as_mut())
     {
         identity.timeline = containing.map_or(facts.server.timeline, |(timeline, _)| *timeline);
-    }
-}
-
-/// Lets an heir stream from the slot's confirmed LSN. For an offset that nothing ties to this server's
-/// WAL: a clone can have the same host name, and old offsets record none.
-fn distrust_inherited_position(facts: &mut StartupFacts, connector: &SourceConnector) {
-    if facts.lineage.predecessor.is_some()
-        && let Some(confirmed) = facts.usable_slot(connector).and_then(|slot| slot.confirmed)
-        && Some(confirmed) < facts.offset()
-    {
-        facts.wal_evidence = None;
-        rewind_to(facts, confirmed);
     }
 }
 

@@ -1,17 +1,16 @@
-//! Keeps a connector without an offset off the slot of a stopped connector, whose events it would skip.
+//! Keeps a connector off the slot of a stopped connector, whose events it would consume or drop.
 //!
-//! The *owner* of a slot is the connector whose offset, in the same store, names the slot. A connector that has
-//! the owner's mode and all its tables may be the owner under a new name, so it gets a warning, and
-//! inherits the offset (`offset/lineage`).
-//! `source/slot/holder` identifies the connector of an active slot.
+//! `offset/lineage` finds the owner of an inactive slot, and `source/slot/holder` identifies the connector of an
+//! active one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use tracing::debug;
 
-use super::facts::identity;
-use super::{Purpose, StartupFacts, gather};
+use super::StartupFacts;
+use super::facts::{identity, location};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -19,16 +18,20 @@ use crate::common::lsn::Lsn;
 use crate::common::shell::{option, program};
 use crate::common::text::some_of;
 use crate::config::{SourceConnector, Worker};
-use crate::offset::{Mode, OffsetIdentity, OtherOffset, Own, OwnTables};
-use crate::postgres::{Session, literal};
-use crate::source::{Catalog, Inventory, ReplicationSlot, SetupLock};
+use crate::offset::{
+    LoadedOffsets, Location, OffsetIdentity, OffsetStore, OtherOffset, Own, OwnTables,
+};
+use crate::postgres::{ServerIdentity, Session, literal};
+use crate::source::{Inventory, ProbedSlot, ReplicationSlot, Server, SetupLock, WalReplay};
 
 /// How long the offset store may delay the drop of a slot that retains too much WAL.
 const DROP_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The condition of every step that takes a slot from its owner.
+/// The condition of a step that drops the slot of another connector.
 const IF_RETIRED: &str =
     "Only if the owner is retired: let it deliver its remaining events first, or they are lost";
+
+const MANUAL: &str = "docs/known-limits.md#two-connectors-on-one-slot";
 
 /// How many tables a message names.
 const NAMED_TABLES_MAX: usize = 5;
@@ -57,35 +60,36 @@ impl OwnerWarning {
     }
 }
 
-/// Fails if the connector has no offset of its own, and would skip events of its slot's owner. Changes nothing.
+/// Fails if the slot belongs to another connector. Changes nothing.
 pub(super) async fn verify(
     session: &Session,
     connector: &SourceConnector,
     facts: &StartupFacts,
-    other_offsets: &[OtherOffset],
+    offsets: &LoadedOffsets,
 ) -> Result<Vec<OwnerWarning>, Failure> {
-    let here = identity(connector, &facts.server);
-    let others = Vec::from_iter(
-        other_offsets
-            .iter()
-            .filter(|other| other.has_database_of(&here)),
-    );
-    let has_own_offset = facts.stored.is_some() && facts.lineage.predecessor.is_none();
-    if has_own_offset || facts.is_slot_active() || others.is_empty() {
-        return Ok(Vec::new());
+    if let Some(owner) = find_owner(session, connector, &facts.server, offsets).await {
+        return Err(refusal(connector, owner));
     }
-    let tables = read_tables(session, connector).await?;
     let mut warnings = Vec::new();
-    if let Some(slot) = &facts.slot
-        && slot.database.as_ref() == Some(&here.database)
-    {
-        for owner in owners(other_offsets, &here, slot.confirmed) {
-            warnings.push(judge(connector, owner, &Overlap::of(owner, &tables))?);
-        }
+    if facts.stored.is_some() || facts.is_slot_active() {
+        return Ok(warnings);
     }
-    for other in others {
-        let shared = Overlap::of(other, &tables).shared;
-        if !other.has_slot_of(&here) && !shared.is_empty() && is_unused(session, other).await? {
+    for other in offsets.possible_owners() {
+        let warning = Diagnostic::new(describe_possible_ownership(other))
+            .detail("If both connectors read one server, give each its own slot.name.")
+            .see(MANUAL);
+        warnings.push(OwnerWarning::SameSlot(warning));
+    }
+    let here = identity(connector, &facts.server);
+    let mut neighbors: Vec<&OtherOffset> = offsets.others.iter().collect();
+    neighbors.retain(|other| other.has_database_of(&here) && !other.has_slot_of(&here));
+    if neighbors.is_empty() {
+        return Ok(warnings);
+    }
+    let (inventory, _) = Inventory::read(session, connector, &OwnTables::new()).await?;
+    for other in neighbors {
+        let shared = shared_tables(&inventory.own, &other.tables);
+        if !shared.is_empty() && is_unused(session, other).await? {
             warnings.push(inactive_slot_warning(other, &shared));
         }
     }
@@ -98,43 +102,45 @@ pub(crate) async fn read_and_verify(
     connector: &SourceConnector,
     session: &Session,
 ) -> Result<(), Failure> {
-    read_warnings(worker, connector, session).await.map(drop)
+    let Some(mut idle) = Box::pin(IdleSlot::read(worker, connector, session)).await? else {
+        return Ok(());
+    };
+    let offsets = idle.store.load_candidates(connector, idle.here).await?;
+    match find_owner(session, connector, &idle.server, &offsets).await {
+        Some(owner) => Err(refusal(connector, owner)),
+        None => Ok(()),
+    }
 }
 
-/// [`read_and_verify`] for a caller that discards the slot. That loses the events of any other owner, also of one
-/// from which a start would take over.
+/// [`read_and_verify`] for a caller that drops the slot. That cannot be undone, so it reads every offset, and a
+/// connector without an offset also yields to a possible owner.
 pub(crate) async fn verify_before_discarding(
     worker: &Worker,
     connector: &SourceConnector,
     session: &Session,
 ) -> Result<(), Failure> {
-    for warning in read_warnings(worker, connector, session).await? {
-        if let OwnerWarning::SameSlot(ownership) = warning {
-            return Err(Failure::config(ownership.summary)
-                .coded(LogCode::SlotShared)
-                .detail(
-                    "Dropping the slot would lose that connector's undelivered events. Only a file with its name \
-                     and topic.prefix can start over. For a second connector, give this file its own slot.name \
-                     and publication.name.",
-                )
-                .see("docs/known-limits.md#two-connectors-on-one-slot"));
-        }
-    }
-    Ok(())
-}
-
-async fn read_warnings(
-    worker: &Worker,
-    connector: &SourceConnector,
-    session: &Session,
-) -> Result<Vec<OwnerWarning>, Failure> {
-    let slot = ReplicationSlot::of(session, connector).state().await?;
-    if slot.is_none_or(|slot| slot.active_pid.is_some()) {
-        return Ok(Vec::new());
-    }
-    let purpose = Purpose::Only(&[super::Step::SlotOwner]);
-    let facts = Box::pin(gather(worker, connector, session, purpose)).await?;
-    Ok(facts.owner_warnings)
+    let Some(mut idle) = Box::pin(IdleSlot::read(worker, connector, session)).await? else {
+        return Ok(());
+    };
+    idle.store.load_others().await?;
+    let offsets = idle.store.loaded_at(idle.here);
+    let ownership = match find_owner(session, connector, &idle.server, &offsets).await {
+        Some(owner) => describe_ownership(owner),
+        None => match offsets.possible_owners().first() {
+            Some(other) if offsets.lineage(connector).stored.is_none() => {
+                describe_possible_ownership(other)
+            }
+            _ => return Ok(()),
+        },
+    };
+    Err(Failure::config(ownership)
+        .coded(LogCode::SlotShared)
+        .detail(
+            "Dropping the slot would lose that connector's undelivered events. Only a file with its name \
+             and topic.prefix can start over. For a second connector, give this file its own slot.name \
+             and publication.name.",
+        )
+        .see(MANUAL))
 }
 
 /// Fails only if the slot is known to have another owner, because `slot.retained.wal.drop.bytes` must also
@@ -145,7 +151,9 @@ pub(crate) async fn verify_before_drop(
 ) -> Result<(), Failure> {
     let lookup = Box::pin(async {
         let session = Session::open(&connector.database, "slot monitor").await?;
-        read_and_verify(worker, connector, &session).await
+        // The refusal of a start comes first, because it has the steps.
+        read_and_verify(worker, connector, &session).await?;
+        verify_before_discarding(worker, connector, &session).await
     });
     match timeout(DROP_LOOKUP_TIMEOUT, lookup).await {
         Ok(Err(failure)) if failure.code() == LogCode::SlotShared => Err(failure),
@@ -153,127 +161,132 @@ pub(crate) async fn verify_before_drop(
     }
 }
 
-/// The offsets that name the slot. A rename leaves the old offset behind, which no longer counts once both the
-/// slot and another offset have passed it. An unfinished snapshot counts until a later start has stored an offset.
-fn owners<'o>(
-    others: &'o [OtherOffset],
-    here: &OffsetIdentity,
-    confirmed: Option<Lsn>,
-) -> Vec<&'o OtherOffset> {
-    let mut owners = Vec::from_iter(others.iter().filter(|other| other.has_slot_of(here)));
-    let newest = owners.iter().filter_map(|owner| owner.lsn).max();
-    let last_start = owners.iter().map(|owner| owner.stamp.started_ms).max();
-    owners.retain(|owner| match owner.lsn {
-        Some(_) => owner.lsn >= newest.min(confirmed),
-        None => Some(owner.stamp.started_ms) == last_start,
-    });
-    owners
+/// An inactive slot, and the store with its connector's offset loaded.
+struct IdleSlot {
+    store: OffsetStore,
+    here: Location,
+    server: ServerIdentity,
 }
 
-/// A table of the database.
-struct ExistingTable {
-    oid: u32,
-    /// `schema.table`.
-    label: String,
-    /// The starting connector publishes it.
-    is_selected: bool,
+impl IdleSlot {
+    /// `None` if the slot is missing or active, or if there is no store.
+    async fn read(
+        worker: &Worker,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<Option<Self>, Failure> {
+        let slot = ReplicationSlot::of(session, connector).state().await?;
+        if slot.as_ref().is_none_or(|slot| slot.active_pid.is_some()) {
+            return Ok(None);
+        }
+        let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
+            return Ok(None);
+        };
+        store.load_even_if_invalid().await?;
+        let server = Server::new(session).identify(&connector.database).await?;
+        Ok(Some(Self {
+            store,
+            here: location(connector, slot.as_ref(), &server),
+            server,
+        }))
+    }
 }
 
-async fn read_tables(
+async fn find_owner<'o>(
     session: &Session,
     connector: &SourceConnector,
-) -> Result<Vec<ExistingTable>, Failure> {
-    let catalog = Catalog::new(session).all_tables().await?;
-    let (inventory, _) = Inventory::read(session, connector, &OwnTables::new()).await?;
-    let publishable = catalog.iter().filter(|table| !table.is_unpublishable);
-    let tables = publishable.map(|table| ExistingTable {
-        oid: table.oid,
-        label: format!("{}.{}", table.name.0, table.name.1),
-        is_selected: inventory.own.contains_key(&table.oid),
-    });
-    Ok(tables.collect())
-}
-
-/// Another connector's tables that still exist, by whether the starting connector publishes them.
-#[derive(Default)]
-struct Overlap<'t> {
-    shared: Vec<&'t str>,
-    left_out: Vec<&'t str>,
-}
-
-impl<'t> Overlap<'t> {
-    fn of(other: &OtherOffset, tables: &'t [ExistingTable]) -> Self {
-        let labels = BTreeSet::from_iter(other.tables.values().filter_map(|own| match own {
-            Own::Table(schema, table) => Some(format!("{schema}.{table}")),
-            Own::PartitionOf(_) => None,
-        }));
-        let mut overlap = Self::default();
-        for table in tables {
-            // A renamed table keeps its OID, and a recreated one its name.
-            if !other.tables.contains_key(&table.oid) && !labels.contains(&table.label) {
-                continue;
-            }
-            if table.is_selected {
-                overlap.shared.push(&table.label);
-            } else {
-                overlap.left_out.push(&table.label);
-            }
+    server: &ServerIdentity,
+    offsets: &'o LoadedOffsets,
+) -> Option<&'o OtherOffset> {
+    if let Some(owner) = offsets.owner() {
+        return Some(owner);
+    }
+    let confirmed = offsets.confirmed()?;
+    for other in offsets.possible_owners() {
+        if has_last_commit(session, connector, server, confirmed, other).await {
+            return Some(other);
         }
-        overlap
+    }
+    None
+}
+
+/// Whether the slot has the last commit that `other` has read, which shows that both hosts lead to one server.
+async fn has_last_commit(
+    session: &Session,
+    connector: &SourceConnector,
+    server: &ServerIdentity,
+    confirmed: Lsn,
+    other: &OtherOffset,
+) -> bool {
+    let Some(evidence) = other.wal_evidence() else {
+        return false;
+    };
+    let last = evidence.seen.last;
+    if last.is_none_or(|commit| commit.lsn < confirmed.as_u64())
+        || evidence.end() > server.wal_position.as_u64()
+    {
+        return false;
+    }
+    let replay = WalReplay {
+        options: &evidence.options,
+        range: evidence.range(confirmed),
+        offset: evidence.at,
+    };
+    match Box::pin(replay.run(session, connector, server, ProbedSlot::TemporaryCopy)).await {
+        Ok(replayed) => replayed.seen.last == last,
+        Err(error) => {
+            debug!(%error, "cannot decode a copy of the slot");
+            false
+        }
     }
 }
 
-fn judge(
-    connector: &SourceConnector,
-    owner: &OtherOffset,
-    overlap: &Overlap<'_>,
-) -> Result<OwnerWarning, Failure> {
-    // In the mode `filtered`, a start would also remove the owner's tables from a shared publication.
-    const SEPARATE: &str = "give this connector its own slot.name and publication.name";
-    let slot = &connector.slot.name;
-    let mut ownership = describe_ownership(owner);
-    if !owner
-        .stamp
-        .is_of_host(Some(connector.recovery.host_checksum))
-    {
-        ownership +=
-            ", unless its different database.hostname or port leads to a copy of this server";
-    }
-    let mode = Mode::of(connector);
-    let difference = if owner.mode != mode {
-        format!("publishes {mode} instead of {}", owner.mode)
-    } else if owner.lacks_tables {
-        "may leave out tables of the owner, whose stored list of tables is missing".to_owned()
-    } else if !overlap.left_out.is_empty() {
-        format!("leaves out {}", list(&overlap.left_out))
-    } else {
-        return Ok(OwnerWarning::SameSlot(Diagnostic::new(ownership).detail(format!(
-            "This connector takes over the slot and its waiting events, which is expected after a rename. \
-             If both connectors are needed, {SEPARATE}."
-        ))));
-    };
+fn refusal(connector: &SourceConnector, owner: &OtherOffset) -> Failure {
     let adoption = format!(
         "{} offsets adopt {} {}",
         program(),
         option("--from", &owner.connector),
         connector.file_arguments
     );
-    let failure = Failure::config(ownership)
+    Failure::config(describe_ownership(owner))
         .coded(LogCode::SlotShared)
         .detail(format!(
-            "This connector {difference}, so it would confirm the slot past the owner's events. Unless the \
-             owner is retired, {SEPARATE}."
+            "Two connectors on one slot consume each other's events. If both are needed, give this one its own \
+             slot.name instead of taking the step below, such as slot.name={} and, for other tables, its own \
+             publication.name.",
+            other_slot_name(&connector.slot.name, &connector.name)
         ))
-        .step(Step::shell_line(format!("{IF_RETIRED}. Then take over its slot"), adoption).manual())
-        .see("docs/known-limits.md#two-connectors-on-one-slot");
-    if !overlap.shared.is_empty() || owner.lacks_tables {
-        return Err(failure);
+        .step(
+            Step::shell_line(
+                "Only if this connector replaces that one, as after a rename, take over its offset, and then \
+                 start this connector again",
+                adoption,
+            )
+            .manual(),
+        )
+        .see(MANUAL)
+}
+
+/// A valid name of at most 63 characters that differs from `slot`.
+fn other_slot_name(slot: &str, connector: &str) -> String {
+    let suffix = connector
+        .to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    let name = format!("{slot:.30}_{suffix:.30}");
+    if name == slot { name + "_2" } else { name }
+}
+
+/// The labels of the tables in `own` that `other` has too. A renamed table keeps its OID, and a recreated one its name.
+fn shared_tables(own: &OwnTables, other: &OwnTables) -> BTreeSet<String> {
+    let mut labels = BTreeSet::new();
+    for (oid, table) in own {
+        if let Own::Table(schema, name) = table
+            && (other.contains_key(oid) || other.values().any(|known| known == table))
+        {
+            labels.insert(format!("{schema}.{name}"));
+        }
     }
-    // Without a shared table the slot would mainly prevent the initial snapshot.
-    Err(failure.step(drop_step(
-        "For an initial snapshot, which lacks the rows that were deleted before it, also drop the slot",
-        slot,
-    )))
+    labels
 }
 
 /// Whether the slot of `other` retains WAL that no process reads.
@@ -289,11 +302,11 @@ async fn is_unused(session: &Session, other: &OtherOffset) -> Result<bool, Failu
     }))
 }
 
-fn inactive_slot_warning(other: &OtherOffset, shared: &[&str]) -> OwnerWarning {
+fn inactive_slot_warning(other: &OtherOffset, shared: &BTreeSet<String>) -> OwnerWarning {
     let warning = Diagnostic::new(format!(
         "inactive {}, which also publishes {}",
         describe_ownership(other),
-        list(shared)
+        some_of(shared, NAMED_TABLES_MAX)
     ))
     .detail("That slot retains WAL, and a snapshot of this connector repeats its events.")
     .step(drop_step(
@@ -320,6 +333,13 @@ fn describe_ownership(owner: &OtherOffset) -> String {
     )
 }
 
+fn describe_possible_ownership(other: &OtherOffset) -> String {
+    format!(
+        "{}, unless its different database.hostname or port leads to a copy of this server",
+        describe_ownership(other)
+    )
+}
+
 fn drop_step(instruction: &str, slot: &str) -> Step {
     Step::sql(
         instruction,
@@ -328,78 +348,33 @@ fn drop_step(instruction: &str, slot: &str) -> Step {
     .manual()
 }
 
-fn list(tables: &[&str]) -> String {
-    some_of(tables, NAMED_TABLES_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn owner_names(others: &[OtherOffset], confirmed: u64) -> Vec<&str> {
-        let found = owners(
-            others,
-            &OtherOffset::for_test("new", 1).identity,
-            Lsn::new(confirmed),
-        );
-        found.into_iter().map(|it| it.connector.as_str()).collect()
-    }
-
     #[test]
-    fn an_owner_has_the_same_cluster_database_and_slot() {
-        let mut others =
-            ["cluster", "database", "slot", "timeline"].map(|name| OtherOffset::for_test(name, 10));
-        others[0].identity.system_id = "9".to_owned();
-        others[1].identity.database = "billing".to_owned();
-        others[2].identity.slot = "t".to_owned();
-        others[3].identity.timeline = 2;
-        assert_eq!(owner_names(&others, 10), ["timeline"]);
-    }
-
-    #[test]
-    fn an_offset_counts_until_the_slot_and_a_successor_have_passed_it() {
-        let mut others = [
-            OtherOffset::for_test("old", 10),
-            OtherOffset::for_test("renamed", 20),
-        ];
-        assert_eq!(owner_names(&others, 10), ["old", "renamed"]);
-        assert_eq!(owner_names(&others, 20), ["renamed"]);
-        assert_eq!(owner_names(&others, 30), ["renamed"]);
-        others[0].lsn = None;
-        assert_eq!(owner_names(&others, 20), ["old", "renamed"]);
-        others[1].stamp.started_ms = 1;
-        assert_eq!(owner_names(&others, 20), ["renamed"]);
-    }
-
-    #[test]
-    fn an_owner_keeps_renamed_and_recreated_tables_but_not_dropped_ones() {
-        let own = |table: &str| Own::Table("s".to_owned(), table.to_owned());
-        let mut owner = OtherOffset::for_test("owner", 10);
-        owner.tables = OwnTables::from([
-            (1, own("kept")),
-            (2, Own::PartitionOf(1)),
-            (3, own("before")),
-            (4, own("recreated")),
-            (5, own("dropped")),
+    fn renamed_and_recreated_tables_are_shared() {
+        let table = |name: &str| Own::Table("s".to_owned(), name.to_owned());
+        let other = OwnTables::from([
+            (1, table("before")),
+            (2, table("recreated")),
+            (3, table("dropped")),
         ]);
-        let catalog = [
-            (1, "s.kept"),
-            (2, "s.partition"),
-            (3, "s.renamed"),
-            (6, "s.recreated"),
-            (7, "s.unrelated"),
-        ];
-        let tables = catalog.map(|(oid, label)| ExistingTable {
-            oid,
-            label: label.to_owned(),
-            is_selected: oid == 1,
-        });
-        let overlap = Overlap::of(&owner, &tables);
-        assert_eq!(overlap.shared, ["s.kept"]);
-        assert_eq!(
-            list(&overlap.left_out),
-            "s.partition, s.renamed, s.recreated"
-        );
-        assert_eq!(list(&["t"; 7]), "t, t, t, t, t and 2 more");
+        let own = OwnTables::from([
+            (1, table("renamed")),
+            (4, table("recreated")),
+            (5, table("unrelated")),
+        ]);
+        let expected = ["s.recreated", "s.renamed"].map(str::to_owned);
+        assert_eq!(shared_tables(&own, &other), BTreeSet::from(expected));
+    }
+
+    #[test]
+    fn the_advised_slot_name_is_valid_and_new() {
+        assert_eq!(other_slot_name("debezium", "Orders-2"), "debezium_orders_2");
+        let long = "n".repeat(70);
+        let first = other_slot_name(&long[..63], &long);
+        let second = other_slot_name(&first, &long);
+        assert!(first != second && second.len() <= 63, "{second}");
     }
 }

@@ -17,7 +17,7 @@ use crate::offset::{
 use crate::postgres::Session;
 use crate::producer::{BatchSize, Producer, producer_options};
 use crate::source::{ReplicationSlot, Server, SetupLock, SlotState, may_have_rows};
-use crate::start::{Gatherer, Purpose, location, loss_if_replaced, slot_owner};
+use crate::start::{location, slot_owner};
 use crate::verify::changes::unmatched_rules::unmatched_rules;
 
 /// The session of a connector that has just stopped may keep the setup lock for a moment.
@@ -68,25 +68,16 @@ impl OffsetChange {
     ) -> Result<(Self, Option<StoredOffset>), Failure> {
         let mut change = Self::begin(worker, source, "set").await?;
         let store = &mut change.store;
-        let mut previous = store.load_even_if_invalid().await?;
+        let previous = store.load_even_if_invalid().await?;
         store.verify_loaded_mode()?;
-        let mut inherited_loss = None;
-        // Once the connector has an offset, no start looks for the slot's owner.
-        if previous.is_none() && !store.others_of_slot().is_empty() {
-            let session = Session::open(&source.database, "offsets").await?;
-            slot_owner::read_and_verify(worker, source, &session).await?;
-            let server = Server::new(&session).identify(&source.database).await?;
-            let slot = ReplicationSlot::of(&session, source).state().await?;
-            let offsets = store.loaded_at(location(source, slot.as_ref(), &server));
-            let gatherer =
-                Gatherer::new(&session, source, Purpose::Only(&[]), offsets, slot, server).await?;
-            let facts = gatherer.facts();
-            inherited_loss = loss_if_replaced(facts, source);
-            previous.clone_from(&facts.lineage.stored);
-            store.continue_from(&facts.lineage, Ownership::default());
-        } else {
-            store.recall(Ownership::default(), previous.as_ref());
+        // An offset at the slot's position would keep the next start from looking for the slot's owner.
+        let session = Session::open(&source.database, "offsets").await?;
+        if let Err(failure) = Box::pin(slot_owner::read_and_verify(worker, source, &session)).await
+            && failure.code() != LogCode::OffsetInvalid
+        {
+            return Err(failure);
         }
+        store.recall(Ownership::default(), previous.as_ref());
         if let Some(lsn) = new_lsn
             && change.check.skips_events(source, previous.as_ref(), lsn)
         {
@@ -99,19 +90,13 @@ impl OffsetChange {
         if store.has_foreign_tables() && source.hides_by_name() && !has_names {
             raise_unknown_rules(store, source).await?;
         }
-        let loss = match (previous.as_ref().map(|it| it.snapshot), new_state) {
-            // The new offset still owes the snapshot.
-            (_, SnapshotState::Unfinished) => None,
-            (Some(SnapshotState::Unfinished), _) => Some(ExistingRowsLoss::AbandonedSnapshot),
-            _ => inherited_loss,
-        };
-        if let Some(loss) = loss {
-            let session = Session::open(&source.database, "offsets").await?;
-            if Box::pin(may_have_rows(&session, source)).await? {
-                store
-                    .possible_losses()
-                    .raise(PossibleLoss::ExistingRows(loss));
-            }
+        let abandons_snapshot = new_state != SnapshotState::Unfinished
+            && previous
+                .as_ref()
+                .is_some_and(|previous| previous.snapshot == SnapshotState::Unfinished);
+        if abandons_snapshot && Box::pin(may_have_rows(&session, source)).await? {
+            let loss = PossibleLoss::ExistingRows(ExistingRowsLoss::AbandonedSnapshot);
+            store.possible_losses().raise(loss);
         }
         Ok((change, previous))
     }

@@ -1,5 +1,6 @@
-//! Reading, setting and deleting a connector's offsets.
+//! Reading, setting, adopting and deleting a connector's offsets.
 
+mod adopt;
 mod change;
 mod skipped;
 mod start_over;
@@ -16,6 +17,7 @@ use crate::offset::{Mode, OffsetStore, OtherOffset, SnapshotState, StoredOffset}
 use crate::postgres::{ServerIdentity, Session};
 use crate::sink;
 use crate::source::{ReplicationSlot, Server, SlotState};
+pub(crate) use adopt::{Adopted, adopt_slot};
 use change::OffsetChange;
 pub(crate) use start_over::{has_offset, start_over, verify_start_over};
 
@@ -186,40 +188,6 @@ pub(crate) async fn delete_lsn(
     Ok(previous)
 }
 
-/// Takes the slot from its retired owner `from`, by deleting every other offset that names the slot. Those of
-/// earlier owners would otherwise count again. Returns the names of their connectors.
-pub(crate) async fn adopt_slot(
-    worker: &Worker,
-    source: &SourceConnector,
-    from: &str,
-) -> Result<Vec<String>, Failure> {
-    let OffsetChange {
-        mut store, lock, ..
-    } = OffsetChange::begin(worker, source, "adopt").await?;
-    store.load_others().await?;
-    let mut owners = store.others_of_slot();
-    // A connector of another host may be running on a copy of this server.
-    owners.retain(|it| {
-        it.connector == from || it.stamp.is_of_host(Some(source.recovery.host_checksum))
-    });
-    if owners.iter().all(|owner| owner.connector != from) {
-        return Err(Failure::config(format!(
-            "{} has no offset of another connector {from:?} that names slot {:?}",
-            store.describe(),
-            source.slot.name
-        )));
-    }
-    // The named owner goes last, so that an interrupted command can be repeated.
-    owners.sort_by_key(|owner| owner.connector == from);
-    let mut names = Vec::new();
-    for owner in owners {
-        delete_other(worker, source, owner).await?;
-        names.push(owner.connector.clone());
-    }
-    lock.release().await?;
-    Ok(names)
-}
-
 async fn reset_store(
     worker: &Worker,
     source: &SourceConnector,
@@ -231,7 +199,7 @@ async fn reset_store(
         delete_other(worker, source, superseded).await?;
         note!(
             name = superseded.connector,
-            "also deleted the offset of an earlier name, whose unfinished snapshot would have been repeated"
+            "also deleted the offset of an earlier name, which would have owned the slot again"
         );
     }
     store.reset(all_prefixes).await
@@ -242,13 +210,17 @@ async fn delete_other(
     source: &SourceConnector,
     other: &OtherOffset,
 ) -> Result<(), Failure> {
-    let retired = SourceConnector {
+    let mut store = OffsetStore::open_or_create(worker, &renamed(source, other)).await?;
+    store.reset(false).await
+}
+
+/// `source` under the name and `topic.prefix` of `other`.
+fn renamed(source: &SourceConnector, other: &OtherOffset) -> SourceConnector {
+    SourceConnector {
         name: other.connector.clone(),
         topic_prefix: other.topic_prefix.clone(),
         ..source.clone()
-    };
-    let mut store = OffsetStore::open_or_create(worker, &retired).await?;
-    store.reset(false).await
+    }
 }
 
 pub(crate) fn no_offsets(connector: &Connector) -> Failure {

@@ -42,9 +42,7 @@ impl SkipCheck {
         let confirmed = slot.as_ref().and_then(|slot| slot.confirmed);
         let reading = async {
             store.load_to_replace().await?;
-            let mut offsets = store.loaded_at(location(connector, slot.as_ref(), &server));
-            // Only the connector's own offset is about to change.
-            offsets.others.clear();
+            let offsets = store.loaded_at(location(connector, slot.as_ref(), &server));
             let pinned = connector.at(session.host());
             let gatherer = Gatherer::new(
                 session,

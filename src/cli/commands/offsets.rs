@@ -6,7 +6,7 @@ use std::str::FromStr;
 use rdkafka::Offset;
 use serde_json::{Value, json};
 
-use crate::admin::offsets::{self, SourceProgress, no_offsets};
+use crate::admin::offsets::{self, Adopted, SourceProgress, no_offsets};
 use crate::cli::report::Report;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -261,18 +261,33 @@ pub(crate) async fn preview_reset(config: &Config) -> Result<String, Failure> {
     sink::reset_offsets(single_sink(config, "--dry-run")?, true).await
 }
 
-/// Gives a renamed sink the offsets and inbox rows of its old name, or a source the slot of a retired one.
+/// Gives a renamed sink the offsets and inbox rows of its old name, or a source its offset.
 ///
 /// # Errors
 /// One of the two is running, `from` has no offsets, or a server cannot be reached.
 pub(crate) async fn adopt_offsets(config: &Config, from: &str) -> Result<String, Failure> {
     match config.single()? {
         Connector::Source(source) => {
-            let retired = offsets::adopt_slot(&config.worker, source, from).await?;
+            let adopted = Box::pin(offsets::adopt_slot(&config.worker, source, from)).await?;
+            let name = &source.name;
+            let outcome = match adopted {
+                Adopted::Moved {
+                    needs_snapshot: false,
+                } => format!("moved the stored offset of {from} to {name}"),
+                Adopted::Moved {
+                    needs_snapshot: true,
+                } => format!(
+                    "moved the stored offset of {from} to {name}, whose next start takes a snapshot"
+                ),
+                Adopted::Superseded => {
+                    format!("deleted the stored offset of {from}, because {name} has a newer one")
+                }
+                Adopted::OfOtherMode(mode) => {
+                    format!("deleted the stored offset of {from}, because it was stored for {mode}")
+                }
+            };
             Ok(format!(
-                "deleted the stored offset of {}; {} can now use slot {:?}\n",
-                retired.join(", "),
-                source.name,
+                "{outcome}; {name} can now use slot {:?}\n",
                 source.slot.name
             ))
         }

@@ -45,6 +45,11 @@ pub(super) fn encode_unfinished_snapshot(metadata: Metadata) -> Draft {
     metadata::encode(position::encode_unfinished_snapshot(), metadata)
 }
 
+/// Makes the next start take a snapshot, and keeps the other members.
+pub(super) fn mark_snapshot_unfinished(draft: &mut Draft) {
+    draft.members.extend(position::encode_unfinished_snapshot());
+}
+
 /// Encodes `offset` as it was read, except for the members that `changes` has.
 pub(super) fn encode_again(offset: &Offset, changes: Metadata) -> Draft {
     metadata::encode(offset.members.0.clone(), changes)

@@ -3,7 +3,7 @@
 //! The search begins in the partition that Connect chooses for a key. The other partitions count only
 //! if that one lacks the key, as after the topic has gained partitions.
 //!
-//! The search reads from the end because Kafka does not compact the active segment. A first start, a possible heir,
+//! The search reads from the end because Kafka does not compact the active segment. A first start, a start after a gap,
 //! `offsets reset` and `offsets adopt` read the whole topic; a registration reads one partition. After the topic's
 //! partitions were increased twice, a start can find an old offset, and report a false gap.
 
