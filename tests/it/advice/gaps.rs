@@ -151,10 +151,11 @@ fn a_previous_slot_that_another_connector_uses_is_not_advised() {
     let mut outbox = Outbox::new("advice");
     let owner = outbox.connector.clone();
     let copy = owner.clone().named("copy");
-    for (file, n) in [(&copy, 1), (&owner, 2)] {
-        outbox.connector = file.clone();
-        outbox.deliver(n..=n);
-    }
+    outbox.connector = copy.clone();
+    outbox.deliver(1..=1);
+    outbox.scene.drop_slot();
+    outbox.connector = owner;
+    outbox.deliver(2..=2);
     outbox.connector = copy.set("slot.name", &format!("{}_2", outbox.scene.name));
     outbox.spawn().expect_exit(3, &["walpost recover"]);
     assert!(outbox.json(&["recover"], 0)["previous_slot"].is_null());

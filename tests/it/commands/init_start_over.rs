@@ -150,6 +150,26 @@ fn a_lost_row_filter_keeps_its_table_unpublished_and_the_offset_stored() {
 }
 
 #[test]
+fn the_earlier_file_of_a_renamed_connector_cannot_drop_the_slot() {
+    let mut scene = Scene::new("start_over");
+    let earlier = scene.connector();
+    let successor = earlier.clone().named("successor");
+    // With a new slot, both names have an offset, as after a rename under 0.9.0.
+    let walpost = start(&scene, &earlier);
+    stop(&mut scene, walpost);
+    scene.drop_slot();
+    let walpost = start(&scene, &successor);
+    stop(&mut scene, walpost);
+
+    prepare(&scene, &earlier, &START_OVER)
+        .expect(2)
+        .says(&["nothing was changed", "belongs to connector \"successor\""]);
+    assert!(has_slot(&mut scene));
+    prepare(&scene, &successor, &START_OVER).expect(0);
+    assert!(!has_slot(&mut scene));
+}
+
+#[test]
 fn a_second_run_completes_one_that_has_lost_kafka() {
     let mut scene = Scene::on(
         "start_over",

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::changes::{self, summary, tail};
-use crate::support::command::{Finished, run};
+use crate::support::command::{Finished, run, run_files};
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
 use crate::support::pause::Pauses;
@@ -205,11 +205,14 @@ fn a_missing_tables_record_stops_until_the_offset_is_replaced() {
         .named(&format!("{}_other", large.scene.name))
         .without("column.exclude.list")
         .set("table.include.list", "public.orders");
-    Walpost::start(&large.worker, &[&narrower]).expect_exit(2, &["leaves out public.table_"]);
+    Walpost::start(&large.worker, &[&narrower]).expect_exit(2, &["belongs to connector"]);
 
     let (mut offset, _) = large.newest();
     large.keep_only(std::slice::from_ref(&offset));
-    Walpost::start(&large.worker, &[&narrower]).expect_exit(2, &["list of tables is missing"]);
+    let adopt = ["offsets", "adopt", "--from", &large.connector.name];
+    run_files(&adopt, &large.worker, &[&narrower])
+        .expect(3)
+        .says(&["missing or damaged"]);
     let advice = [
         "missing or damaged",
         "offsets set -w ",

@@ -1,6 +1,7 @@
 //! A connector follows `ALTER DATABASE … RENAME`, and takes no other database for its own.
 
 use crate::changes;
+use crate::publish::inheritance::adopt_as_advised;
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
 use crate::support::outbox::Outbox;
@@ -96,6 +97,7 @@ fn a_lost_mask_and_an_outdated_topic_outlast_each_rename() {
             "database and connector" => {
                 rename(&mut scene, "store", "shop");
                 connector = connector.set("database.dbname", "shop").named("renamed");
+                adopt_as_advised(&worker, &connector);
             }
             "database and offset" => {
                 rename(&mut scene, "shop", "market");

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::changes;
+use crate::publish::inheritance::adopt_as_advised;
 use crate::support::command::run_files;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::pause::Pauses;
@@ -43,11 +44,6 @@ fn a_restore_stops_every_start_until_it_is_recovered() {
 
     let before = (outbox.scene.confirmed(), offset_records(&outbox.scene));
     outbox.spawn().expect_exit(3, MISMATCH);
-    let renamed = outbox.connector.clone().named("renamed");
-    run_files(&["check"], &outbox.worker, &[&renamed])
-        .expect(3)
-        .says(&["inherit the offset of"])
-        .says(MISMATCH);
     let take_last_slot = "select pg_create_physical_replication_slot('last')";
     outbox.scene.sql(take_last_slot);
     outbox.spawn().expect_exit(3, MISMATCH);
@@ -58,6 +54,9 @@ fn a_restore_stops_every_start_until_it_is_recovered() {
     outbox.scene.sql("select pg_drop_replication_slot('last')");
     let after = (outbox.scene.confirmed(), offset_records(&outbox.scene));
     assert_eq!(after, before);
+    outbox.connector = outbox.connector.named("renamed");
+    adopt_as_advised(&outbox.worker, &outbox.connector);
+    outbox.spawn().expect_exit(3, MISMATCH);
     outbox.assert_exactly(1..=6);
     assert_eq!(outbox.json(&["recover"], 0)["cause"], "restore");
 

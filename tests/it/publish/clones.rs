@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::inheritance::stop;
+use super::inheritance::{adopt_as_advised, stop};
 use crate::changes;
 use crate::support::command::run_files;
-use crate::support::consumer::{self, numbers};
+use crate::support::consumer::numbers;
 use crate::support::relay::Relay;
 use crate::support::scene::OUTBOX;
-use crate::support::verification::{connector, wait_for};
+use crate::support::verification::wait_for;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 fn start(scene: &Scene, file: &Connector) -> Walpost {
@@ -42,7 +42,7 @@ fn original_and_clone() -> (Scene, Walpost, Arc<Postgres>) {
 }
 
 #[test]
-fn the_position_of_another_host_is_not_inherited() {
+fn the_offset_of_a_copy_of_the_server_does_not_own_the_slot() {
     let (mut scene, _running, clone) = original_and_clone();
     scene.event("k", 7);
     let position = scene.position();
@@ -50,13 +50,9 @@ fn the_position_of_another_host_is_not_inherited() {
     let file = scene
         .connector()
         .named("b")
+        .on_existing_slot()
         .set("database.port", &clone.port().to_string());
     let mut walpost = start(&scene, &file);
-    walpost.wait_log("stored with another database.hostname or port");
-    assert_eq!(
-        connector(&mut walpost)["loss_causes"][0]["existing_rows"],
-        true
-    );
     assert_eq!(first_events_of_clone(&scene), [1]);
     walpost.stop();
 
@@ -77,23 +73,27 @@ fn the_position_of_another_host_is_not_inherited() {
 }
 
 #[test]
-fn an_inherited_position_needs_its_commit_on_this_server() {
-    let (mut scene, running, clone) = original_and_clone();
-    stop(&mut scene, running);
-    // Offsets of 0.7.0 record no host.
-    let (bootstrap, topic) = (scene.kafka.bootstrap(), scene.offset_topic());
-    let record = consumer::read(&bootstrap, &[&topic]).pop().unwrap();
-    let mut offset = record.json();
-    offset.as_object_mut().unwrap().remove("walpost_host");
-    consumer::write(&bootstrap, &topic, record.key_text(), &*offset.to_string());
-
-    let file = scene
+fn the_last_commit_shows_the_owner_under_another_host() {
+    let mut scene = Scene::on("clones", Postgres::private(&[]), Kafka::shared());
+    let name = scene.name.clone();
+    let walpost = start(&scene, &scene.connector());
+    stop(&mut scene, walpost);
+    scene.sql(&format!(
+        "select pg_copy_logical_replication_slot('{name}', 'behind')"
+    ));
+    let walpost = start(&scene, &scene.connector());
+    scene.event("k", 1);
+    stop(&mut scene, walpost);
+    // A restart of the server can leave the slot behind the offset too.
+    scene.drop_slot();
+    scene.sql(&format!(
+        "select pg_copy_logical_replication_slot('behind', '{name}')"
+    ));
+    let second = scene
         .connector()
-        .named("b")
-        .set("database.port", &clone.port().to_string());
-    let mut walpost = start(&scene, &file);
-    walpost.wait_log("inheriting the offset");
-    assert_eq!(first_events_of_clone(&scene), [1]);
+        .named("second")
+        .set("database.hostname", "localhost");
+    Walpost::start(&scene.worker(), &[&second]).expect_exit(2, &["belongs to connector"]);
 }
 
 fn first_events_of_clone(scene: &Scene) -> Vec<i64> {
@@ -121,41 +121,13 @@ fn lost_rules_and_the_owner_count_under_any_host() {
     let moved = file
         .named("moved")
         .set("database.port", &relay.port().to_string());
-    let narrower = moved.clone().set("table.include.list", "public.orders");
-    run_files(&["check"], &scene.worker(), &[&narrower])
-        .expect(2)
-        .says(&["leaves out public.people"]);
-    run_files(&["check"], &scene.worker(), &[&moved]).says(&["before any repair or snapshot"]);
+    let moved = moved.set("snapshot.existing.slot", "snapshot");
+    adopt_as_advised(&scene.worker(), &moved);
     scene
         .kafka
         .create_topic(&scene.topic("public.people"), 1, &[]);
-    let mut walpost = start(&scene, &moved.set("snapshot.existing.slot", "snapshot"));
+    let mut walpost = start(&scene, &moved);
     wait_for(&mut walpost, |it| it.to_string().contains("public.people"));
     stop(&mut scene, walpost);
     assert!(scene.records("public.people").is_empty());
-}
-
-#[test]
-fn a_difference_from_another_hosts_tables_gets_no_snapshot() {
-    let mut scene = changes::scene("clones");
-    scene.sql("insert into orders values (1)");
-    let file = changes::connector(&scene).set("migration.strategy", "snapshot");
-    let walpost = start(&scene, &file);
-    stop(&mut scene, walpost);
-    scene.sql("alter table orders rename note to secret");
-    let relay = Relay::to(scene.postgres.port());
-    let moved = file
-        .named("moved")
-        .set("database.port", &relay.port().to_string());
-    let mut walpost = start(&scene, &moved);
-    assert_eq!(
-        changes::summary(changes::tail(&scene, "orders").complete()),
-        "r1"
-    );
-    let status = connector(&mut walpost);
-    assert!(
-        status["marked_tables"][0].is_null() && status["incremental_snapshots"][0].is_null(),
-        "{status}"
-    );
-    assert_eq!(status["loss_causes"][0]["existing_rows"], true);
 }

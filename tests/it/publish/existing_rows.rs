@@ -1,6 +1,6 @@
 //! A start that cannot tell whether Kafka has the existing rows asks for attention until that is settled.
 
-use super::inheritance::{kill_in_snapshot, stop};
+use super::inheritance::{adopt_as_advised, kill_in_snapshot, stop};
 use crate::changes::{self, summary};
 use crate::support::advice::wait_for_disconnect;
 use crate::support::command::{Finished, run, run_files, run_with};
@@ -63,6 +63,7 @@ fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
     walpost.wait_code("existing_rows_unverified");
     stop(&mut outbox.scene, walpost);
     outbox.connector = outbox.connector.named("renamed");
+    adopt_as_advised(&outbox.worker, &outbox.connector);
     let mut walpost = start(&outbox.worker, &outbox.connector);
     assert_eq!(outbox.json(&["verify", "--all"], 3)["missing"], 3);
     let of_last_hour = outbox.json(&["verify", "--repair", "--url", &url(&mut walpost)], 0);
@@ -177,57 +178,6 @@ fn change_events_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_tab
     wait::until("the doubt has ended", wait::SOON, || {
         !has_doubt(&mut walpost)
     });
-}
-
-#[test]
-fn an_heir_that_gets_no_snapshot_has_a_doubt() {
-    let mut scene = Scene::new("doubt");
-    let worker = scene.worker();
-    let file = scene.connector();
-    let named = |name: &str| file.clone().named(name);
-    let check = |file: &Connector| run_files(&["check"], &worker, &[file]).expect(0);
-    scene.event("k", 1);
-    for name in ["a", "a", "b"] {
-        let mut walpost = start(&worker, &named(name).set("snapshot.mode", "no_data"));
-        assert!(!has_doubt(&mut walpost));
-        scene.event("k", 2);
-        stop(&mut scene, walpost);
-    }
-    let mut walpost = start(&worker, &named("c"));
-    walpost.wait_log("instead of taking a snapshot");
-    paste(&mut walpost, "--dismiss").expect(0);
-    stop(&mut scene, walpost);
-
-    let renamed = named("d");
-    check(&renamed).warns(&["instead of taking a snapshot", "walpost verify"]);
-    for quiet in [
-        named("d").set("snapshot.mode", "no_data"),
-        named("d").set("snapshot.existing.slot", "stream"),
-    ] {
-        assert!(!check(&quiet).warnings().contains("its predecessor"));
-    }
-
-    // No start inherits an offset after this command, so the command stores the doubt.
-    let end = scene.position();
-    let lsn = format!("{:X}/{:X}", end >> 32, end & 0xffff_ffff);
-    let files = crate::support::connector::write_files(&worker, &[&renamed]);
-    run(&["offsets", "set", &files[0], &files[1], &files[2], &lsn]).expect(0);
-    check(&renamed).warns(&["instead of taking a snapshot"]);
-}
-
-#[test]
-fn a_new_name_for_a_deleted_topic_asks_for_the_repair_that_fills_it() {
-    let mut scene = changes::scene("doubt");
-    let (worker, file) = (scene.worker(), changes::connector(&scene));
-    scene.sql("insert into orders values (1), (2)");
-    stop(&mut scene, start(&worker, &file));
-    let topic = scene.topic("public.orders");
-    scene.kafka.delete_topic(&topic);
-    scene.kafka.create_topic(&topic, 1, &[]);
-    let mut walpost = start(&worker, &file.named("reloaded"));
-    paste(&mut walpost, "--repair").expect(0);
-    assert!(!has_doubt(&mut walpost));
-    assert_eq!(scene.records("public.orders").len(), 2);
 }
 
 #[test]

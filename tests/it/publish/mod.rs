@@ -5,7 +5,7 @@ mod delivery;
 mod duplicates;
 mod existing_rows;
 mod idle;
-mod inheritance;
+pub(crate) mod inheritance;
 mod locks;
 mod loss;
 mod offset_rate;

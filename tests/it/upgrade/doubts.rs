@@ -29,8 +29,13 @@ const DOUBTS: [(&str, &str); 7] = [
     ),
 ];
 
-/// Only 0.8.0 and earlier raise these.
-const RETIRED: [&str; 3] = ["skipped_snapshot", "other_transforms", "other_host"];
+/// Only 0.9.0 and earlier raise these.
+const RETIRED: [&str; 4] = [
+    "skipped_snapshot",
+    "other_transforms",
+    "renamed",
+    "other_host",
+];
 
 /// The beginning of the doubt's member, as it appears in the JSON text of an offset.
 fn member(doubt: &str) -> String {
@@ -59,14 +64,6 @@ fn interrupt_a_snapshot(it: &mut Outbox) {
     );
 }
 
-fn run_predecessor(it: &Outbox, property: &str, value: &str) {
-    let name = format!("{}_before", it.connector.name);
-    let connector = it.connector.clone().named(&name).set(property, value);
-    let mut walpost = Walpost::start(&it.worker, &[&connector]).allowing_any_warning();
-    walpost.wait_streaming();
-    walpost.stop();
-}
-
 pub(super) fn record(release: &Path) {
     let mut scene = replay::begin();
     create_outbox(&mut scene, release);
@@ -89,7 +86,6 @@ pub(super) fn record(release: &Path) {
                 it.start().stop();
                 it.lose(2..=2);
             }
-            "renamed" => run_predecessor(&it, "snapshot.mode", "initial"),
             _ => panic!("nothing raises {doubt}"),
         }
         it.start().stop();

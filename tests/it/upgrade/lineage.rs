@@ -1,5 +1,6 @@
-//! The two offsets of an outbox connector that was renamed. The newer offset names a commit that the slot has not
-//! confirmed, as after a crash, and a late table whose warning an operator has dismissed.
+//! The offsets of an outbox connector that was renamed; 0.9.0 and earlier kept that of the first name. The newest
+//! names a commit that the slot has not confirmed, as after a crash, and a late table whose warning an operator has
+//! dismissed.
 
 use std::path::Path;
 
@@ -9,8 +10,8 @@ use super::change_events::wait_stored;
 use super::fixtures::{Stored, host_member};
 use super::replay::{self, status, step};
 use super::scenario::{RECORDED_LSN, advance_wal};
+use crate::publish::inheritance::adopt_as_advised;
 use crate::support::Scene;
-use crate::support::command::run_files;
 use crate::support::consumer::numbers;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::postgres::Shutdown;
@@ -79,6 +80,7 @@ pub(super) fn record(release: &Path) {
     it.scene.sql("select pg_stat_force_next_flush()");
 
     it.connector = it.connector.named("renamed");
+    adopt_as_advised(&it.worker, &it.connector);
     let mut walpost = it.start();
     it.catch_up();
     wait_for(&mut walpost, |it| {
@@ -89,7 +91,6 @@ pub(super) fn record(release: &Path) {
     walpost.stop();
     for member in [
         "dismissed_late",
-        "walpost_snapshot_skipped",
         "1767225600123456",
         &host_member(it.scene.postgres.port()),
     ] {
@@ -98,19 +99,8 @@ pub(super) fn record(release: &Path) {
     Stored::collect(&mut it.scene, &[], false).write(&release.join(FILE));
 }
 
-/// With the recorded checksum, the newer offset is that of another host. Releases before 0.8.0 store no checksum.
-fn assert_another_host_inherits_nothing(outbox: &Outbox, stored: &Stored) {
-    if stored.offsets()[0]["walpost_host"].is_null() {
-        return;
-    }
-    let topic = outbox.scene.topic("offsets");
-    stored.copy_offsets(&outbox.scene, &topic);
-    let worker = outbox.scene.worker().set("offset.storage.topic", &topic);
-    run_files(&["run"], &worker, &[&outbox.connector]).expect(3);
-}
-
 #[test]
-fn the_newest_offset_of_every_release_is_inherited_and_matches_its_wal() {
+fn a_connector_that_any_release_has_renamed_keeps_its_slot_and_matches_its_wal() {
     for file in replay::recordings(FILE) {
         // The slot advances to the end of this server's WAL, which lies between the two offsets.
         let mut scene = replay::restore(&file, |it| create_outbox(it, file.parent().unwrap()));
@@ -119,21 +109,15 @@ fn the_newest_offset_of_every_release_is_inherited_and_matches_its_wal() {
         advance_wal(&mut scene, RECORDED_LSN + 3 * WAL_SEGMENT);
         step(&mut scene, 3, &insert("outbox", [3]));
 
-        // A return to the first name is a gap, unless the other offset has a later start and the same routing.
         let mut it = deployment(scene);
-        assert_another_host_inherits_nothing(&it, &Stored::read(&file));
+        it.spawn().expect_exit(2, &["belongs to connector"]);
+        it.connector = it.connector.named("renamed");
         let mut walpost = it.start();
         walpost.wait_log("comparing the stored offset with the server's WAL");
         it.catch_up();
-        // A forgotten dismissal would give a second cause.
+        // A forgotten dismissal would give a cause.
         let causes = status(&mut walpost, "loss_causes");
-        assert!(
-            causes[0]
-                .to_string()
-                .contains("instead of taking a snapshot"),
-            "{causes}"
-        );
-        assert_eq!(causes[1], json!(null));
+        assert_eq!(causes[0], json!(null), "{causes}");
         walpost.stop();
         assert_eq!(numbers(&it.scene.records("order")), [3]);
     }
