@@ -99,7 +99,7 @@ pub(crate) async fn recall_tables(
     let server = Server::new(session).identify(&connector.database).await?;
     let slot = ReplicationSlot::of(session, connector).state().await?;
     let here = location(connector, slot.as_ref(), &server);
-    let offsets = store.load_candidates(connector, here).await?;
+    let offsets = store.loaded_at(here);
     let ownership = Ownership::default();
     store.continue_from(&offsets.lineage(connector), ownership.clone());
     upgrade_listing(&store, &ownership);

@@ -142,17 +142,25 @@ async fn supervise(
     mut monitor: SlotMonitor,
 ) -> Result<(), Failure> {
     loop {
-        let reason = tokio::select! {
-            outcome = run_attempts(context, learned) => return outcome.map(drop),
-            reason = monitor.watch() => reason,
+        let worker = Arc::clone(&context.worker);
+        let connector = Arc::clone(&context.configured);
+        // The attempt continues during the check, so that no standby takes the slot before the drop.
+        let drop_is_due = async {
+            let reason = monitor.watch().await;
+            slot_owner::verify_before_drop(&worker, &connector).await?;
+            Ok::<_, Failure>(reason)
         };
-        if !learned.has_streamed
-            && let Err(failure) =
-                slot_owner::verify_before_drop(&context.worker, &context.connector).await
-        {
-            context.telemetry.error(failure.class());
-            return Err(give_up(context, failure));
-        }
+        let checked = tokio::select! {
+            outcome = run_attempts(context, learned) => return outcome.map(drop),
+            checked = drop_is_due => checked,
+        };
+        let reason = match checked {
+            Ok(reason) => reason,
+            Err(failure) => {
+                context.telemetry.error(failure.class());
+                return Err(give_up(context, failure));
+            }
+        };
         // Cancelling the attempt has closed its replication connection.
         match monitor.drop_slot(&context.configured, &reason).await {
             DropOutcome::Dropped(failure) => {

@@ -1,7 +1,7 @@
 //! Decides whether Kafka may lack the rows that exist already. No I/O.
 
+use super::StartupFacts;
 use super::decision::Decision;
-use super::{StartupFacts, inheritance};
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{ExistingRowsLoss, SnapshotState};
 
@@ -15,8 +15,15 @@ pub(super) fn loss_if_rows_exist(
         return None;
     }
     let stored = facts.stored.as_ref().map(|stored| stored.snapshot);
-    let own = ExistingRows::of(connector).loss(decision, stored);
-    inheritance::existing_rows_loss(facts, connector, decision).or(own)
+    // `snapshot.existing.slot` says that the slot has no offset. It does not say that a snapshot may stay unfinished.
+    if facts.lineage.follows_unfinished_snapshot && decision.streams() {
+        return Some(if connector.hides_by_name() {
+            ExistingRowsLoss::UnknownRules
+        } else {
+            ExistingRowsLoss::AbandonedSnapshot
+        });
+    }
+    ExistingRows::of(connector).loss(decision, stored)
 }
 
 /// What a connector's file says about the rows that exist already.

@@ -3,7 +3,7 @@
 use super::decision::{Decision, Policy, SlotFate};
 use super::existing_rows::loss_if_rows_exist;
 use super::probes::{Answers, Probe};
-use super::{RecoverOptions, Recovery, StartupFacts, inheritance};
+use super::{RecoverOptions, Recovery, StartupFacts};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -42,9 +42,6 @@ pub(crate) struct Plan {
     pub(crate) raises_gap_loss: bool,
     /// A new reason why Kafka may lack the existing rows.
     pub(crate) existing_rows_loss: Option<ExistingRowsLoss>,
-    /// Whether a later heir must know that the existing rows were left out. `None` if this start does not
-    /// change that.
-    pub(crate) skips_snapshot: Option<bool>,
 }
 
 /// How an attempt starts.
@@ -145,7 +142,6 @@ pub(crate) fn plan(
     };
 
     let gap = facts.gap(policy).ok().and_then(|(gap, _)| gap);
-    let skips_snapshot = inheritance::skips_snapshot(facts, &decision, policy);
     let raises_gap_loss =
         facts.mode == Mode::ChangeEvents && passes_gap(facts, &decision, gap.is_some());
     let start = match recovery {
@@ -159,8 +155,6 @@ pub(crate) fn plan(
             .filter(|_| !facts.has_unfinished_snapshot())
             .map(|gap| gap.code()),
         existing_rows_loss,
-        // A standby instance has not read the offset.
-        skips_snapshot: skips_snapshot.filter(|_| !facts.is_slot_active()),
         slot: SlotAction::of(&start, request.connector),
         start,
     })
@@ -169,9 +163,7 @@ pub(crate) fn plan(
 /// Whether the stream continues after changes that the connector's topics have not received.
 fn passes_gap(facts: &StartupFacts, decision: &Decision, has_gap: bool) -> bool {
     let was_in_snapshot = facts.has_unfinished_snapshot();
-    // The connector returns to topics that lack the changes from a time under another prefix.
-    let has_missed_changes = facts.has_other_topics && facts.lineage.has_used_prefix;
-    let is_certain = has_missed_changes || facts.decoded_gap == Some(Gap::WalDiffers);
+    let is_certain = facts.decoded_gap == Some(Gap::WalDiffers);
     match decision {
         Decision::Stop(_) | Decision::Wait { .. } | Decision::Done => false,
         // The slot has the deletes of the rows that an unfinished snapshot has published.

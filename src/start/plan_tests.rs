@@ -34,8 +34,7 @@ enum History {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Writer {
     Itself,
-    OtherName,
-    OtherPrefix,
+    /// A connector that may have run on a copy of the server. Any other one stops a start before its plan.
     OtherHost,
 }
 
@@ -71,12 +70,7 @@ const HISTORIES: [History; 7] = [
     History::WithoutEvidence,
 ];
 
-const WRITERS: [Writer; 4] = [
-    Writer::Itself,
-    Writer::OtherName,
-    Writer::OtherPrefix,
-    Writer::OtherHost,
-];
+const WRITERS: [Writer; 2] = [Writer::Itself, Writer::OtherHost];
 
 const HARMLESS: [Incident; 5] = [
     Incident::Nothing,
@@ -179,10 +173,9 @@ struct Past {
 }
 
 impl Past {
-    /// Only change events have an initial load, and topics that depend on the prefix.
+    /// Only change events have an initial load.
     fn occurs_in(self, mode: Mode) -> bool {
-        let needs_changes =
-            self.history == History::UnfinishedLoad || self.writer == Writer::OtherPrefix;
+        let needs_changes = self.history == History::UnfinishedLoad;
         let has_offset = !matches!(self.history, History::Nothing | History::TableWait);
         (mode == Mode::ChangeEvents || !needs_changes)
             && (has_offset || self.writer == Writer::Itself)
@@ -292,8 +285,6 @@ impl Past {
         let mut writer = reader.clone();
         match self.writer {
             Writer::Itself => {}
-            Writer::OtherName => writer.name.push('0'),
-            Writer::OtherPrefix => writer.topic_prefix.push('0'),
             Writer::OtherHost => {
                 writer.name.push('0');
                 writer.recovery.host_checksum = 2;
@@ -304,7 +295,6 @@ impl Past {
             Some(offset) => offset.load(&writer, &reader, here),
             None => LoadedOffsets::none(here),
         };
-        found.has_other_topics = offsets.lineage(connector).last_prefix.is_some();
         Readings {
             offsets,
             slot,
@@ -461,15 +451,12 @@ fn no_plan_passes_a_gap_unless_it_recovers_or_a_setting_asks_for_it() {
         History::Streamed,
         History::WithoutHorizon,
     ];
-    let on_this_host = [Writer::Itself, Writer::OtherName, Writer::OtherPrefix];
-    assert_plans(&with_lsn, &on_this_host, &GAPS, |case, plan, _| {
+    assert_plans(&with_lsn, &[Writer::Itself], &GAPS, |case, plan, _| {
         let policy = &case.request.policy;
-        // Such a connector owes the existing rows, as the next test shows.
-        let inherits_nothing = case.past.writer != Writer::Itself && case.facts.stored.is_none();
         // `snapshot.mode=initial_only` has no stream, and replays no WAL.
         let cannot_notice = case.past.incident == Incident::RestoredAndCaughtUp
             && policy.snapshot == SnapshotMode::InitialOnly;
-        if inherits_nothing || cannot_notice {
+        if cannot_notice {
             return true;
         }
         let asks_for_snapshot = match policy.snapshot {
@@ -497,7 +484,6 @@ fn no_plan_leaves_out_existing_rows_without_a_warning_unless_a_setting_asks_for_
     assert_plans(&HISTORIES, &WRITERS, &incidents, |case, plan, _| {
         let connector = case.request.connector;
         let wants_no_rows = connector.snapshot.mode == SnapshotMode::NoData;
-        let lineage = &case.facts.lineage;
         let has_same_slot =
             case.facts.slot.is_some() && case.past.incident != Incident::OtherCluster;
         let is_asked_for = match (case.past.history, case.past.writer) {
@@ -505,10 +491,6 @@ fn no_plan_leaves_out_existing_rows_without_a_warning_unless_a_setting_asks_for_
             (History::UnfinishedSnapshot, _) if has_same_slot => false,
             // Its own offset shows that the rows were published.
             (_, Writer::Itself) if case.facts.stored.is_some() => true,
-            (_, Writer::OtherPrefix) if lineage.predecessor.is_some() => wants_no_rows,
-            (_, Writer::OtherHost) if lineage.is_from_other_host => {
-                connector.snapshot.expects_existing_slot
-            }
             _ => wants_no_rows || connector.snapshot.expects_existing_slot,
         };
         match &plan.start {
@@ -546,11 +528,7 @@ fn a_stream_resumes_at_the_last_position_that_this_server_is_known_to_have() {
             return true;
         };
         let past = case.past;
-        let is_unproven_heir =
-            past.writer != Writer::Itself && past.history == History::WithoutEvidence;
-        let expected = if is_unproven_heir || past.writer == Writer::OtherHost {
-            CONFIRMED
-        } else if past.incident == Incident::PromotedWhileIdle {
+        let expected = if past.incident == Incident::PromotedWhileIdle {
             OFFSET - 1
         } else {
             OFFSET
@@ -593,7 +571,6 @@ fn a_standby_waits_without_a_probe() {
             matches!(plan.start, Start::Decided(Decision::Wait { .. }))
                 && asked.is_empty()
                 && !plan.raises_gap_loss
-                && plan.skips_snapshot.is_none()
         },
     );
 }

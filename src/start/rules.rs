@@ -32,7 +32,6 @@ pub(crate) fn decide(
         has_unfinished_load: false,
         has_waited: false,
         slot_has_all_rows: false,
-        heirs_snapshot: None,
     };
     case.decide().unwrap_or_else(Decision::Stop)
 }
@@ -56,8 +55,6 @@ pub(super) struct StartupState<'a> {
     pub(super) has_waited: bool,
     /// The slot precedes those tables, so they need no snapshot.
     pub(super) slot_has_all_rows: bool,
-    /// Why an inherited offset is no substitute for a snapshot.
-    pub(super) heirs_snapshot: Option<&'static str>,
 }
 
 impl StartupState<'_> {
@@ -152,24 +149,19 @@ impl StartupState<'_> {
 
     /// Puts a snapshot before a stream that could begin without one, if the existing rows are owed.
     fn add_snapshot(&self, decision: Decision) -> Decision {
-        let (at, reason) = match (decision, self.heirs_snapshot) {
-            (Decision::Create { .. }, _) if self.has_waited => {
+        let (at, reason) = match decision {
+            Decision::Create { .. } if self.has_waited => {
                 return Decision::Create { snapshot: true };
             }
-            (Decision::Adopt { at } | Decision::Resume { at, .. }, _)
-                if self.always_snapshots() =>
-            {
-                (
-                    at,
-                    "publishing the existing rows first (snapshot.mode=always)",
-                )
-            }
-            (Decision::Resume { at, .. }, Some(reason)) => (at, reason),
-            (Decision::Adopt { at }, _) if self.has_waited && !self.slot_has_all_rows => (
+            Decision::Adopt { at } | Decision::Resume { at, .. } if self.always_snapshots() => (
+                at,
+                "publishing the existing rows first (snapshot.mode=always)",
+            ),
+            Decision::Adopt { at } if self.has_waited && !self.slot_has_all_rows => (
                 at,
                 "the slot exists: first publishing the rows that were written during the wait for the table",
             ),
-            (decision, _) => return decision,
+            decision => return decision,
         };
         Decision::SnapshotAgain {
             slot: SlotFate::Keep(at.lsn()),
@@ -261,7 +253,15 @@ impl StartupState<'_> {
     fn decide_after_unfinished_snapshot(&self, stored: &StoredOffset) -> Result<Decision, Failure> {
         if self.takes_snapshot() {
             let slot = self.slot_fate();
-            let mut reason = "the last snapshot did not finish; it starts again".to_owned();
+            // Only `offsets adopt` and Debezium store an LSN beside the mark, and Debezium stores no identity.
+            let is_adopted = stored.snapshot == SnapshotState::Unfinished
+                && stored.position.is_some()
+                && stored.identity.is_some();
+            let mut reason = if is_adopted {
+                "the offset was adopted: publishing the existing rows first".to_owned()
+            } else {
+                "the last snapshot did not finish; it starts again".to_owned()
+            };
             // A slot that is kept provides the deletes of rows that the first try has published.
             if self.mode == Mode::ChangeEvents && !matches!(slot, SlotFate::Keep(_)) {
                 reason += " with a new slot, so the deletes of any rows that it had published are in a gap";

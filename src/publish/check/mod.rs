@@ -444,13 +444,7 @@ async fn decision(
         Decision::Adopt { at } => {
             format!("would stream from the slot's confirmed LSN, {}", at.lsn())
         }
-        Decision::Resume { at, .. } => match &facts.lineage.predecessor {
-            Some(name) if !facts.lineage.is_from_other_host => format!(
-                "would resume from {}, and inherit the offset of {name:?}",
-                at.lsn()
-            ),
-            _ => format!("would resume from {}", at.lsn()),
-        },
+        Decision::Resume { at, .. } => format!("would resume from {}", at.lsn()),
         Decision::Wait { holder } => {
             if let SlotHolder::Unidentified = SlotHolder::verify(session, connector).await? {
                 checks.warn(Subject::Startup, UNIDENTIFIED_HOLDER);

@@ -34,7 +34,7 @@ pub(in crate::publish) async fn adopt_tables(
     ready: &mut Prepared,
     start: StreamStart,
 ) -> Result<Vec<u32>, Failure> {
-    let replaces = start != StreamStart::ExistingSlot || ready.facts.lineage.is_from_other_host;
+    let replaces = start != StreamStart::ExistingSlot;
     let connector = &ready.connector;
     if connector.change_events.is_none() {
         return Ok(Vec::new());
@@ -47,15 +47,10 @@ pub(in crate::publish) async fn adopt_tables(
     let mut comparison = compare_at_start(connector, load(&ready.store), names, &tables);
     if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
         let mut known = comparison.known;
-        if ready.facts.lineage.is_from_other_host {
-            // A difference from another server is no migration, and its snapshot could lack a lost mask.
-            known.forget_migrations();
-        } else {
-            if start == StreamStart::Snapshot {
-                comparison.findings.omit_unsent_rows();
-            }
-            log_findings(&comparison.findings);
+        if start == StreamStart::Snapshot {
+            comparison.findings.omit_unsent_rows();
         }
+        log_findings(&comparison.findings);
         // An initial snapshot is repeated or continued until it is complete, or else raises a possible loss.
         for table in &tables.tables {
             if start == StreamStart::Snapshot

@@ -18,7 +18,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use tracing::info;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
@@ -110,7 +109,7 @@ impl Prepared {
     async fn new(
         context: &Context,
         learned: &mut Learned,
-        mut opened: Opened,
+        opened: Opened,
         claim: Claim<'_>,
         facts: StartupFacts,
         plan: &Plan,
@@ -125,7 +124,7 @@ impl Prepared {
         let earlier = stored_listing(&opened.store);
         let review = Box::pin(Review::read(catalog, &connector, route_table, &earlier)).await?;
         claim.wait.stop_waiting();
-        record_plan(context, &mut opened.store, &facts, plan);
+        record_plan(context, &opened.store, &facts, plan);
         let store = Arc::new(opened.store);
         let late_tables = context.late_tables(&connector, facts.server.version);
         let observer = EventObserver::new(context, late_tables.clone());
@@ -191,23 +190,8 @@ async fn look_up_names(
 }
 
 /// Logs the warnings of the start, and adds its possible losses to the next offset.
-fn record_plan(context: &Context, store: &mut OffsetStore, facts: &StartupFacts, plan: &Plan) {
+fn record_plan(context: &Context, store: &OffsetStore, facts: &StartupFacts, plan: &Plan) {
     facts.owner_warnings.iter().for_each(OwnerWarning::log);
-    if let Some(from) = &facts.lineage.predecessor {
-        if facts.lineage.is_from_other_host {
-            info!(
-                from,
-                "inheriting only the known tables of another host's offset"
-            );
-        } else {
-            info!(from, "inheriting the offset that names the slot");
-        }
-        // Commands do not look for a predecessor while the slot is active.
-        store.write_requests().add();
-    }
-    if let Some(skips) = plan.skips_snapshot {
-        store.set_snapshot_skipped(skips);
-    }
     if plan.raises_gap_loss {
         possible_loss::raise(store, &context.telemetry, PossibleLoss::Gap);
     }

@@ -130,16 +130,6 @@ impl KnownTables {
         }
     }
 
-    /// Forgets the outdated topics and the layouts that could reveal more, so that no migration gets a snapshot.
-    pub(crate) fn forget_migrations(&mut self) {
-        for entry in self.entries.values_mut() {
-            entry.mark = None;
-        }
-        self.mark_count = 0;
-        self.layouts = Layouts::default();
-        self.last_comparison = None;
-    }
-
     /// Whether there was a listing, which the offset has lost.
     pub(super) fn is_lost(&self) -> bool {
         self.is_lost
