@@ -9,7 +9,8 @@
 
 use tracing::info;
 
-use super::{create_statements, inserts_only};
+use super::create_statements;
+use super::updates::publish_option;
 use crate::common::error::Failure;
 use crate::config::{Autocreate, SourceConnector};
 use crate::postgres::{LockWait, Session, identifier, is_refusal, literal};
@@ -33,7 +34,7 @@ pub(crate) async fn create_provisional_publication(
     let sql = format!(
         "CREATE PUBLICATION {name} FOR ALL TABLES WITH ({}, publish_via_partition_root = {}); \
          COMMENT ON PUBLICATION {name} IS {}",
-        inserts_only(connector),
+        publish_option(false, connector.routing.truncate_events),
         settings.via_partition_root,
         literal(COMMENT)
     );
