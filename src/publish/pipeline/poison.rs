@@ -45,12 +45,10 @@ impl PoisonHandler {
         self.tolerate && failure.class() == Class::Poison && !failure.is_caused_by_config()
     }
 
-    /// Whether to continue after an event that cannot be converted. If the configuration is at fault, that takes
-    /// a dead-letter queue, from which the event can be replayed.
+    /// Whether to continue after an event that cannot be converted. If the configuration is at fault, the
+    /// following events would be skipped or dead-lettered too.
     pub(super) fn tolerates_event(&self, item: &Item<'_>, poison: &Poison) -> bool {
-        self.tolerate
-            && (self.dead_letters.is_some()
-                || self.columns.property_at_fault(item, poison).is_none())
+        self.tolerate && !self.columns.is_at_fault(item, poison)
     }
 
     /// Whether the event that was just enqueued must be acknowledged before any other is sent. The first

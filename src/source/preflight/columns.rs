@@ -6,6 +6,7 @@ use tokio_postgres::types::{Kind, Type};
 
 use super::{Check, Severity};
 use crate::common::diagnostic::Diagnostic;
+use crate::common::log::LogCode;
 use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
 use crate::source::catalog::{Column, Table, TableName};
 use crate::source::tables::ProbeChain;
@@ -90,13 +91,20 @@ impl<'a> Check<'a> {
         let payload = &router.options.payload;
         let is_oid = |column: &Column| column.is_oid && column.name == *payload;
         if table.listed_parent.is_none() && table.columns.iter().any(is_oid) {
-            let warning = Diagnostic::new(format!(
-                "the payload column \"{payload}\" of {} has the type oid, so records contain the number \
-                 of a large object instead of its content",
+            let problem = Diagnostic::new(format!(
+                "the payload column \"{payload}\" of {} has the type oid, and Postgres replicates only the \
+                 number of a large object, not its content",
                 table.label()
-            ));
-            self.advice
-                .push(warning.detail("Use text, jsonb or bytea (in JPA, remove @Lob)."));
+            ))
+            .detail(
+                "Change the column to text, jsonb or bytea. In JPA, remove @Lob, and map the field with \
+                 @Column(columnDefinition = \"text\"), or with @JdbcTypeCode(SqlTypes.JSON) for jsonb.",
+            );
+            if self.streaming {
+                self.advice.push(problem);
+            } else {
+                self.problem(LogCode::ColumnMissing, problem);
+            }
         }
     }
 

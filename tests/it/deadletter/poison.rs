@@ -240,6 +240,39 @@ fn a_renamed_column_stops_at_the_first_row_without_it() {
 }
 
 #[test]
+fn a_renamed_column_stops_a_connector_that_has_a_dead_letter_queue() {
+    const PAYLOAD: &str = "table.field.event.payload";
+    let mut scene = Scene::new("poison");
+    let worker = scene.worker();
+    let old = scene
+        .connector()
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dead"));
+    let new = old.clone().router(PAYLOAD, "body");
+    let mut walpost = Walpost::start(&worker, &[&old]);
+    walpost.wait_streaming();
+    walpost.stop();
+    scene.event("k", 1);
+    scene.sql(
+        r#"alter table outbox rename payload to body;
+           insert into outbox (aggregatetype, aggregateid, body) values ('order', 'k', '{"n": 2}')"#,
+    );
+    Walpost::start(&worker, &[&new]).expect_exit(4, &[PAYLOAD, "Put the earlier name"]);
+    Walpost::start(&worker, &[&old]).expect_exit(4, &[PAYLOAD, "Correct that property"]);
+    let mut walpost = Walpost::start(&worker, &[&new]);
+    scene.tail("order").exactly(2);
+    assert_eq!(numbers(&scene), [1, 2]);
+    walpost.stop();
+}
+
+#[test]
+fn a_payload_of_type_oid_is_refused_with_the_mapping_to_use() {
+    let mut scene = Scene::new("poison");
+    scene.sql("alter table outbox drop payload, add payload oid");
+    scene.spawn().expect_exit(2, &["type oid", "remove @Lob"]);
+}
+
+#[test]
 fn no_event_is_skipped_for_a_column_that_the_table_cannot_provide() {
     const PAYLOAD: &str = "table.field.event.payload";
     const NOT_SKIPPED: &str = "the event is not skipped";
