@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
@@ -16,6 +17,10 @@ use super::read_delay::{ReadDelay, ReadHints};
 /// Bytes taken by one wake-up at most, and what the buffer shrinks back to.
 const USUAL: usize = 1 << 20;
 
+/// How long a buffer stays large after it has grown for a look-ahead. Growing again for each large transaction
+/// would cost a page fault for each page.
+const SHRINK_DELAY: Duration = Duration::from_secs(10);
+
 /// One message of the server in the buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
@@ -24,12 +29,23 @@ pub(crate) struct Frame {
     pub(crate) body: Range<usize>,
 }
 
+impl Frame {
+    /// Its bytes, with the header.
+    pub(crate) fn size(&self) -> usize {
+        MESSAGE_HEADER + self.body.len()
+    }
+}
+
 /// Bytes received and not yet consumed.
 #[derive(Debug)]
 pub(crate) struct ReadBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
+    /// See [`ReadBuffer::wait_beyond`].
+    ahead: usize,
+    /// See [`SHRINK_DELAY`].
+    stays_large_until: Instant,
     delay: ReadDelay,
     has_delay: bool,
     last_read: Instant,
@@ -45,6 +61,8 @@ impl ReadBuffer {
             bytes: Vec::new(),
             start: 0,
             end: 0,
+            ahead: 0,
+            stays_large_until: now,
             delay: ReadDelay::new(now, is_roomy),
             has_delay: true,
             last_read: now,
@@ -72,23 +90,37 @@ impl ReadBuffer {
 
     /// The first whole message, which stays in the buffer until it is consumed.
     pub(crate) fn peek(&self) -> Result<Option<Frame>, Malformed> {
-        Ok(match self.announced()? {
-            Some((tag, length)) if length <= self.end - self.start => Some(Frame {
+        self.peek_at(0)
+    }
+
+    /// The whole message that follows `distance` bytes of unconsumed messages.
+    #[inline]
+    pub(crate) fn peek_at(&self, distance: usize) -> Result<Option<Frame>, Malformed> {
+        let start = self.start + distance;
+        Ok(match self.announced(distance)? {
+            Some((tag, length)) if length <= self.end - start => Some(Frame {
                 tag,
-                body: self.start + MESSAGE_HEADER..self.start + length,
+                body: start + MESSAGE_HEADER..start + length,
             }),
             _ => None,
         })
     }
 
+    /// Makes a fill wait for the message that follows `distance` bytes of unconsumed messages, until one of
+    /// them is consumed.
+    pub(crate) fn wait_beyond(&mut self, distance: usize) {
+        self.ahead = distance;
+    }
+
     /// Whether further messages have already arrived, here or in the kernel.
     pub(crate) fn has_unread(&self) -> bool {
-        self.was_filled || matches!(self.peek(), Ok(Some(_)))
+        self.was_filled || matches!(self.peek_at(self.ahead), Ok(Some(_)))
     }
 
     /// Moves past `frame`; its bytes stay readable until the next fill.
     pub(crate) fn consume(&mut self, frame: &Frame) {
         self.start = frame.body.end;
+        self.ahead = 0;
     }
 
     /// Reads until a whole message is there; `false` when the server closed the connection.
@@ -97,7 +129,7 @@ impl ReadBuffer {
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
     ) -> Result<bool, ReadError> {
-        while self.peek()?.is_none() {
+        while self.peek_at(self.ahead)?.is_none() {
             if self.read(stream).await? == 0 {
                 return Ok(false);
             }
@@ -107,9 +139,9 @@ impl ReadBuffer {
 
     /// One wake-up: all that has arrived, as far as the buffer has room.
     async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<usize, ReadError> {
-        self.make_room()?;
+        let limit = self.make_room()?;
         self.delay.wait().await;
-        let free = self.bytes.get_mut(self.end..).unwrap_or_default();
+        let free = self.bytes.get_mut(self.end..limit).unwrap_or_default();
         let room = free.len();
         let count = read_available(stream, free).await?;
         self.end += count;
@@ -121,26 +153,39 @@ impl ReadBuffer {
         Ok(count)
     }
 
-    /// Moves a partial message to the front and makes room for all of it.
-    fn make_room(&mut self) -> Result<(), Malformed> {
-        let wanted = self
-            .announced()?
-            .map_or(USUAL, |(_, length)| length.max(USUAL));
-        self.bytes.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        if self.bytes.len() != wanted && self.end <= wanted {
+    /// Moves the unconsumed bytes to the front, and makes room for all of the awaited message. Returns where the
+    /// next read must end.
+    fn make_room(&mut self) -> Result<usize, Malformed> {
+        let length = self.announced(self.ahead)?.map_or(0, |(_, length)| length);
+        let wanted = USUAL.max(self.ahead + length.max(USUAL / 2));
+        if self.start > 0 {
+            self.bytes.copy_within(self.start..self.end, 0);
+            self.end -= self.start;
+            self.start = 0;
+        }
+        let is_looking_far = self.ahead > 0 && wanted > USUAL;
+        if is_looking_far {
+            self.stays_large_until = self.last_read + SHRINK_DELAY;
+        }
+        let size = if is_looking_far && wanted > self.bytes.len() {
+            wanted.max(2 * self.bytes.len())
+        } else if self.last_read < self.stays_large_until {
+            wanted.max(self.bytes.len())
+        } else {
+            wanted
+        };
+        if self.bytes.len() != size {
             // Unlike `resize`, this leaves the pages that a quiet stream never uses untouched.
-            let mut bytes = vec![0; wanted];
+            let mut bytes = vec![0; size];
             bytes[..self.end].copy_from_slice(&self.bytes[..self.end]);
             self.bytes = bytes;
         }
-        Ok(())
+        Ok(wanted)
     }
 
-    /// Tag and whole length of the first message, once its header is there.
-    fn announced(&self) -> Result<Option<(u8, usize)>, Malformed> {
-        split_message(self.bytes(self.start..self.end))
+    /// Tag and whole length of the message after `distance` unconsumed bytes, once its header is there.
+    fn announced(&self, distance: usize) -> Result<Option<(u8, usize)>, Malformed> {
+        split_message(self.bytes(self.start + distance..self.end))
     }
 }
 
@@ -230,6 +275,25 @@ mod tests {
             assert!(buffer.fill(&mut input).await.unwrap());
             buffer.consume(&buffer.peek().unwrap().unwrap());
             assert_eq!(buffer.has_unread(), has_unread);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_look_ahead_keeps_all_messages_that_it_has_passed() {
+        let bodies: Vec<Vec<u8>> = (0..20).map(|byte| vec![byte; USUAL / 3]).collect();
+        let input: Vec<u8> = bodies.iter().flat_map(|body| message(b'd', body)).collect();
+        let mut input = &input[..];
+        let mut buffer = ReadBuffer::new(true);
+        let mut distance = 0;
+        for _ in &bodies {
+            buffer.wait_beyond(distance);
+            assert!(buffer.fill(&mut input).await.unwrap());
+            distance += buffer.peek_at(distance).unwrap().unwrap().size();
+        }
+        for body in &bodies {
+            let frame = buffer.peek().unwrap().unwrap();
+            buffer.consume(&frame);
+            assert_eq!(buffer.bytes(frame.body), body.as_slice());
         }
     }
 

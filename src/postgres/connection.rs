@@ -344,6 +344,14 @@ impl Connection {
         self.buffer.peek().map_err(|error| malformed(error.into()))
     }
 
+    /// The message that follows `distance` bytes of unconsumed messages, if it is there already.
+    #[inline]
+    pub(crate) fn peek_at(&self, distance: usize) -> Result<Option<Frame>, Failure> {
+        self.buffer
+            .peek_at(distance)
+            .map_err(|error| malformed(error.into()))
+    }
+
     /// Waits for the next message and consumes it.
     pub(crate) async fn frame(&mut self) -> Result<Frame, Failure> {
         loop {

@@ -29,6 +29,20 @@ pub(crate) enum Span {
     },
 }
 
+impl Span {
+    /// The value in the tuple's `bytes`.
+    #[inline]
+    pub(crate) fn cell(self, bytes: &[u8]) -> Cell<'_> {
+        match self {
+            Span::Null => Cell::Null,
+            Span::Unchanged => Cell::Unchanged,
+            Span::Text { start, end } => bytes
+                .get(start as usize..end as usize)
+                .map_or(Cell::Null, Cell::Text),
+        }
+    }
+}
+
 /// A row's values in text form.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tuple<'a> {
@@ -37,7 +51,7 @@ pub(crate) struct Tuple<'a> {
 }
 
 /// One value of a row.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Cell<'a> {
     /// SQL NULL.
     Null,
@@ -109,13 +123,8 @@ impl<'a> Tuple<'a> {
 
     /// The value at `index`; NULL past the end.
     pub(crate) fn cell(&self, index: usize) -> Cell<'a> {
-        match self.spans.get(index) {
-            Some(Span::Unchanged) => Cell::Unchanged,
-            Some(&Span::Text { start, end }) => self
-                .bytes
-                .get(start as usize..end as usize)
-                .map_or(Cell::Null, Cell::Text),
-            Some(Span::Null) | None => Cell::Null,
-        }
+        self.spans
+            .get(index)
+            .map_or(Cell::Null, |span| span.cell(self.bytes))
     }
 }

@@ -145,7 +145,7 @@ impl BoundTable {
     /// The word of the first router that takes the table's changes.
     fn invalid_op(&self, chain: &[Transform]) -> InvalidOp {
         transform::first_router(chain, &self.table.topic)
-            .map_or(InvalidOp::Warn, |options| options.invalid_op)
+            .map_or(InvalidOp::Ignore, |options| options.invalid_op)
     }
 
     /// The long way of an admitted row: through the chain, as Connect values.

@@ -172,7 +172,7 @@ pub(crate) struct Subject {
 /// Why a change is not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dropped {
-    /// An UPDATE, which an outbox should not see; `Warn` or `Error` says how to log it.
+    /// An UPDATE of a row from an earlier transaction, and how to log it.
     Update(InvalidOp),
     /// A DELETE.
     Delete,

@@ -219,6 +219,7 @@ pub(crate) enum Event<'a> {
     Idle(ResumePoint),
     /// Only with transaction metadata: a transaction starts or ends.
     Boundary(Boundary),
-    /// Only with transaction metadata: a change or message that an earlier run delivered.
+    /// Only with transaction metadata: a change or message that an earlier run delivered, or an update that
+    /// was merged into its insert.
     Skipped(Box<Event<'a>>),
 }

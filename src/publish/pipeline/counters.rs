@@ -273,7 +273,7 @@ impl DropReporter {
             self.table_log
                 .warn_once(LogCode::RowsChangedWithoutEvents, warning);
         }
-        let Dropped::Update(how) = dropped else {
+        let Dropped::Update(how @ (InvalidOp::Warn | InvalidOp::Error)) = dropped else {
             return;
         };
         self.updates += 1;
@@ -284,11 +284,10 @@ impl DropReporter {
             return;
         }
         let text = "an UPDATE of an outbox row is not published, see table.op.invalid.behavior";
-        match how {
-            InvalidOp::Warn => warn!(LogCode::OutboxRowUpdated, updates = self.updates, "{text}"),
-            InvalidOp::Error | InvalidOp::Fatal => {
-                error!(LogCode::OutboxRowUpdated, updates = self.updates, "{text}")
-            }
+        if how == InvalidOp::Warn {
+            warn!(LogCode::OutboxRowUpdated, updates = self.updates, "{text}");
+        } else {
+            error!(LogCode::OutboxRowUpdated, updates = self.updates, "{text}");
         }
         self.updates = 0;
         self.last = Some(Instant::now());

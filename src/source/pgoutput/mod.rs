@@ -146,6 +146,16 @@ pub(crate) fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Result<Message, Pars
     Ok(message)
 }
 
+/// The table of a Relation, Insert, Update or Delete message, without parsing the rest.
+pub(super) fn table_of(message: &[u8]) -> Option<u32> {
+    match message {
+        [b'R' | b'I' | b'U' | b'D', body @ ..] => {
+            body.first_chunk().copied().map(u32::from_be_bytes)
+        }
+        _ => None,
+    }
+}
+
 /// The content of a [`Message::Origin`].
 pub(super) fn parse_origin(message: &[u8]) -> Option<ReplicationOrigin> {
     origin(&mut Cursor::new(message.get(1..)?)).ok()

@@ -5,6 +5,7 @@ use std::ops::Range;
 use tokio::time::Instant;
 
 use super::Source;
+use super::hold::Merging;
 use super::parts::{ChangeParts, EventParts};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
@@ -31,6 +32,8 @@ pub(super) enum Handled {
     Nothing,
     /// The message stays in the buffer until the catalog query has finished.
     WaitingForCatalog,
+    /// The message stays in the buffer until more of its transaction has arrived.
+    WaitingForCommit,
     /// A streamed transaction has committed.
     Replay(Box<Replay>),
     /// The connection must be replaced by one with protocol version 1.
@@ -59,7 +62,7 @@ impl Source {
             };
             match handled {
                 Handled::EventBeforeMessage(parts) => return Ok(Some(parts)),
-                Handled::WaitingForCatalog => return Ok(None),
+                Handled::WaitingForCatalog | Handled::WaitingForCommit => return Ok(None),
                 Handled::Fallback(reason) => self.fall_back(reason),
                 Handled::Nothing => self.consume(frame),
                 Handled::Replay(replay) => {
@@ -222,7 +225,7 @@ impl Source {
             Message::Insert {
                 relation,
                 new_spans,
-            } => self.handle_change(relation, start, range, new_spans, EventParts::Insert),
+            } => self.handle_insert(relation, start, range, new_spans),
             Message::Begin {
                 final_lsn,
                 time,
@@ -245,9 +248,7 @@ impl Source {
                 relation,
                 old_spans,
                 new_spans,
-            } => self.handle_change(relation, start, range, new_spans, |change| {
-                EventParts::Update(change, old_spans)
-            }),
+            } => self.handle_update(relation, start, range, old_spans, new_spans),
             Message::Delete { relation } => {
                 let old = 0..self.spans.len();
                 self.handle_change(relation, start, range, old, EventParts::Delete)
@@ -365,6 +366,7 @@ impl Source {
         self.position.resumable = point.lsn();
         self.position.previous_commit = point.lsn();
         self.origin = None;
+        self.hold.on_commit();
         Ok(Handled::Event(EventParts::Commit(point)))
     }
 
@@ -401,7 +403,10 @@ impl Source {
             Described::Ours(_) if rows_were_discarded => {
                 Ok(Handled::Fallback(Fallback::NewOutboxTable))
             }
-            Described::Ours(relation) => Ok(Handled::Event(EventParts::Relation(relation))),
+            Described::Ours(relation) => {
+                self.describe_for_hold(&relation);
+                Ok(Handled::Event(EventParts::Relation(relation)))
+            }
             Described::Foreign if self.foreign == Foreign::Stop => Err(Failure::config(format!(
                 "table.include.list matches no existing table, and the slot has rows of {name}; \
                  add that table to the list if it is wanted, otherwise remove it from the \
@@ -413,6 +418,60 @@ impl Source {
                 self.partitions.ask(relation, self.facts.clone());
                 Ok(Handled::WaitingForCatalog)
             }
+        }
+    }
+
+    fn handle_insert(
+        &mut self,
+        relation: u32,
+        start: u64,
+        message: Range<usize>,
+        new: Range<usize>,
+    ) -> Result<Handled, Failure> {
+        match self.hold_insert(relation, start, &message)? {
+            Merging::Waiting => Ok(Handled::WaitingForCommit),
+            Merging::Merged => {
+                self.handle_change(relation, start, message, new, EventParts::MergedInsert)
+            }
+            Merging::Absorbed => {
+                let handled =
+                    self.handle_change(relation, start, message, new, EventParts::Insert)?;
+                Ok(self.absorb(handled))
+            }
+            Merging::Unaffected | Merging::TooLate => {
+                self.handle_change(relation, start, message, new, EventParts::Insert)
+            }
+        }
+    }
+
+    fn handle_update(
+        &mut self,
+        relation: u32,
+        start: u64,
+        message: Range<usize>,
+        old: Option<Range<usize>>,
+        new: Range<usize>,
+    ) -> Result<Handled, Failure> {
+        let merging = self.hold_update(relation, start, &message, old.as_ref(), &new);
+        let handled = self.handle_change(relation, start, message, new, |change| {
+            EventParts::Update(change, old)
+        })?;
+        match (merging, handled) {
+            (Merging::Absorbed, handled) => Ok(self.absorb(handled)),
+            (Merging::TooLate, Handled::Event(EventParts::Update(..))) => {
+                Err(self.late_update(relation))
+            }
+            (_, handled) => Ok(handled),
+        }
+    }
+
+    /// A change that is part of an earlier insert counts as delivered with it.
+    fn absorb(&self, handled: Handled) -> Handled {
+        match handled {
+            Handled::Event(parts @ (EventParts::Insert(_) | EventParts::Update(..))) => {
+                self.handle_already_delivered(|_| parts)
+            }
+            other => other,
         }
     }
 

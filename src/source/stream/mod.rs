@@ -6,6 +6,7 @@
 
 mod events;
 pub(super) mod facts;
+mod hold;
 mod in_progress;
 mod last_commit;
 pub(super) mod messages;
@@ -26,6 +27,7 @@ use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 
+use self::hold::Hold;
 use self::in_progress::StreamingState;
 use self::last_commit::LastCommit;
 use self::parts::EventParts;
@@ -79,6 +81,7 @@ pub(crate) struct Source {
     /// Changes of other tables since [`Source::take_foreign_changes`].
     foreign_changes: u64,
     transactions: TransactionState,
+    hold: Hold,
     last_commit: LastCommit,
     send_lag: SendLag,
     /// Where the open transaction was replicated from.
@@ -155,6 +158,7 @@ impl Source {
             telemetry: None,
             foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
+            hold: Hold::default(),
             last_commit: LastCommit::new(options.at, SeenCommits::none_since(options.at.as_u64())),
             send_lag: SendLag::default(),
             publication: options.publication,
@@ -211,8 +215,8 @@ impl Source {
         self.yields_skipped = true;
     }
 
-    /// Keeps change events under the names that the stream gives their tables. Call this before the first
-    /// event.
+    /// Merges a transaction's updates into its outbox rows, and keeps change events under the names that the
+    /// stream gives their tables. Call this before the first event.
     pub(crate) fn set_routing(&mut self, connector: Arc<SourceConnector>, routing: RouteTable) {
         self.relations.routing = Some((connector, routing));
     }
@@ -261,6 +265,9 @@ impl Source {
         }
         if self.replay.is_some() {
             return Ok(());
+        }
+        if self.connection()?.peek()?.is_none() {
+            self.hold.on_buffer_drained();
         }
         loop {
             let connection = self.connection.as_mut().ok_or_else(disconnected)?;

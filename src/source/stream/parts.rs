@@ -14,6 +14,8 @@ use crate::source::row::{Boundary, Change, Details, Event, LogicalMessage, Opera
 pub(super) enum EventParts {
     Relation(Arc<Relation>),
     Insert(ChangeParts),
+    /// An insert whose row has the later updates of its transaction.
+    MergedInsert(ChangeParts),
     Update(ChangeParts, Option<Range<usize>>),
     Delete(ChangeParts),
     Truncate(ChangeParts),
@@ -45,6 +47,10 @@ impl Source {
             EventParts::Relation(relation) => Event::Relation(relation),
             EventParts::Insert(change) => {
                 let new = self.tuple(&change.message, &change.row);
+                self.change_event(&change, Operation::Insert { new })?
+            }
+            EventParts::MergedInsert(change) => {
+                let new = self.hold.row();
                 self.change_event(&change, Operation::Insert { new })?
             }
             EventParts::Update(change, old) => {
@@ -94,7 +100,7 @@ impl Source {
         }
     }
 
-    fn tuple(&self, message: &Range<usize>, row: &Range<usize>) -> Tuple<'_> {
+    pub(super) fn tuple(&self, message: &Range<usize>, row: &Range<usize>) -> Tuple<'_> {
         Tuple::new(
             self.bytes(message.clone()),
             self.spans.get(row.clone()).unwrap_or_default(),

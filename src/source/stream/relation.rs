@@ -175,6 +175,14 @@ impl Relations {
             .filter(|_| self.ownership.is_listed(oid))
     }
 
+    /// The selected table that this one is known to be a partition of, or else the table itself.
+    pub(super) fn root(&self, oid: u32) -> u32 {
+        match self.ownership.find(oid) {
+            Some(Own::PartitionOf(root)) => root,
+            _ => oid,
+        }
+    }
+
     /// The table that every row so far was of, if there is only one.
     pub(super) fn only(&self) -> Option<&Relation> {
         match self.known.values().next() {

@@ -99,6 +99,17 @@ impl TransactionState {
         }
     }
 
+    /// What an earlier run has delivered of the open transaction.
+    pub(super) fn delivered_part(&self) -> Option<Partial> {
+        let xid = self.current()?.xid;
+        self.partial.filter(|partial| partial.xid == Some(xid))
+    }
+
+    /// Skips no further change of the [`TransactionState::delivered_part`].
+    pub(super) fn deliver_again(&mut self) {
+        self.partial = None;
+    }
+
     /// `None` outside of transactions and before the first change.
     fn inside(&self) -> Option<Partial> {
         self.up_to(|open| open.last)

@@ -45,6 +45,7 @@ fn events_that_fail_leave_nothing_in_the_loudest_log() {
     let connector = scene
         .connector()
         .router("table.field.event.timestamp", "at")
+        .router("table.op.invalid.behavior", "warn")
         .set("errors.tolerance", "all");
     scene.sql("alter table outbox add at text");
     let mut walpost = start_loud(&scene, &connector)

@@ -202,9 +202,9 @@ impl Everything {
         scene.sql(
             "insert into loans values ('L1', 'ON_LOAN');
              insert into outbox (aggregatetype, aggregateid, type, payload)
-             values ('loan', 'L2', 'T', '{\"status\": \"ON_LOAN\"}'), ('not a topic', 'L3', 'T', '{}');
-             update outbox set type = 'U'",
+             values ('loan', 'L2', 'T', '{\"status\": \"ON_LOAN\"}'), ('not a topic', 'L3', 'T', '{}')",
         );
+        scene.sql("update outbox set type = 'U'");
         wait::until("an event took effect", wait::SOON, || {
             scene.number("select count(*) from effect") == Some(1)
         });

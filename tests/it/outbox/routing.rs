@@ -360,7 +360,11 @@ fn a_purge_passes_in_silence_and_many_updates_are_told_in_few_lines() {
     let mut scene = Scene::new("routing");
     let name = scene.name.clone();
     scene.sql(&format!("create publication {name} for table outbox"));
-    let mut walpost = scene.start();
+    let warning = scene
+        .connector()
+        .router("table.op.invalid.behavior", "warn");
+    let mut walpost = Walpost::start(&scene.worker(), &[&warning]);
+    walpost.wait_streaming();
     scene.events("order", "k", 1, 100_000);
     scene.sql("delete from outbox");
     let position = scene.position();

@@ -302,6 +302,7 @@ fn a_transaction_over_the_limit_goes_on_inside_after_a_kill() {
     let relay = Relay::to(scene.postgres.port());
     relay.set(Weather::Throttle(500_000));
     let connector = connector(&scene)
+        .set("outbox.transaction.buffer.bytes", "100000")
         .set("transaction.max.records", "700")
         .set("database.port", &relay.port().to_string());
     let mut walpost = start_with(&scene, &connector);

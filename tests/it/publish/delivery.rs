@@ -294,12 +294,11 @@ fn events_without_a_key_are_counted() {
     });
 }
 
-/// One record per insert; updates are reported and dropped, deletes pass in silence.
+/// One record per insert; later updates and deletes pass in silence.
 #[test]
-fn updates_are_reported_and_deletes_are_silent() {
+fn later_updates_and_deletes_are_silent() {
     let mut scene = Scene::new("delivery");
     let mut walpost = scene.start();
-    walpost.allow("update");
     scene.sql(
         "begin; insert into outbox (aggregatetype, aggregateid, payload) values ('order', 'k', '1');
          delete from outbox; commit",
@@ -317,7 +316,8 @@ fn updates_are_reported_and_deletes_are_silent() {
         .map(|r| r.value_text().to_owned())
         .collect();
     assert_eq!(values, ["1", "2", "3"]);
-    assert!(!walpost.complaints().is_empty(), "the update is reported");
+    walpost.stop();
+    assert!(walpost.complaints().is_empty(), "an update is no news");
 }
 
 /// Several outbox tables, names that need quoting.

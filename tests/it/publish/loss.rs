@@ -118,6 +118,7 @@ fn a_kill_inside_a_large_transaction_loses_none_of_it() {
     let relay = relay_of(&scene);
     let connector = scene
         .connector()
+        .set("outbox.transaction.buffer.bytes", "1000000")
         .set("database.port", &relay.port().to_string());
     let mut walpost = stream(&scene, &connector);
     scene.event("k", 0);

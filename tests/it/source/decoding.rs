@@ -22,8 +22,9 @@ fn an_update_beside_a_large_payload_is_no_event_and_no_tombstone() {
         scene.sql(
             "insert into outbox (aggregatetype, aggregateid, payload)
              values ('order', 'k', jsonb_build_object('n', 1, 'pad', repeat('x', 6000)));
-             update outbox set type = 't2'",
+             update outbox set type = 't1'",
         );
+        scene.sql("update outbox set type = 't2'");
         let position = scene.position();
         scene.wait_confirmed(position);
         let mut tail = scene.tail("order");

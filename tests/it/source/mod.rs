@@ -15,3 +15,4 @@ pub(crate) mod tenants;
 mod unpublishable;
 pub(crate) mod unpublished;
 mod unsendable;
+mod updates;

@@ -298,7 +298,12 @@ impl Messages {
 impl Replay {
     /// The LSN and range of the next message, which stays the next until it is consumed.
     pub(crate) fn peek(&self) -> Option<(u64, Range<usize>)> {
-        let entry = self.messages.entries.get(self.next)?;
+        self.peek_at(0)
+    }
+
+    /// The same of the message that follows `distance` others.
+    pub(crate) fn peek_at(&self, distance: usize) -> Option<(u64, Range<usize>)> {
+        let entry = self.messages.entries.get(self.next + distance)?;
         Some((entry.lsn, entry.range.clone()))
     }
 

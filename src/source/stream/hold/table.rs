@@ -1,0 +1,107 @@
+//! What the columns of an outbox table mean for merging an update into a row.
+
+use std::sync::Arc;
+
+use crate::config::Router;
+use crate::postgres::row::Cell;
+use crate::source::row::Relation;
+
+/// An outbox table as the stream last described it. Columns are positions in its rows.
+#[derive(Debug)]
+pub(super) struct OutboxLayout {
+    pub(super) relation: Arc<Relation>,
+    /// The OID of the table that it is a partition of, or else its own.
+    pub(super) root: u32,
+    /// The columns of the event id.
+    pub(super) id: Vec<usize>,
+    /// The columns by which an update names its row.
+    pub(super) identity: Vec<usize>,
+    /// The columns that reach only the payload.
+    payload: Vec<usize>,
+    /// The other columns that reach the record.
+    metadata: Vec<usize>,
+}
+
+impl OutboxLayout {
+    pub(super) fn new(relation: Arc<Relation>, root: u32, router: &Router) -> Self {
+        let optional = [
+            &router.key_fallback,
+            &router.timestamp,
+            &router.schema_version,
+            &router.headers_column,
+            &router.tracing,
+        ];
+        let metadata: Vec<usize> = [&router.id, &router.key, &router.route_by]
+            .into_iter()
+            .chain(optional.into_iter().flatten())
+            .chain(router.placements.iter().map(|placement| &placement.column))
+            .filter(|name| **name != router.payload)
+            .flat_map(|name| positions(&relation, router, name))
+            .collect();
+        let mut payload = positions(&relation, router, &router.payload);
+        payload.retain(|position| !metadata.contains(position));
+        let id = positions(&relation, router, &router.id);
+        let mut identity = key_positions(&relation);
+        // Partitions can have keys that the root lacks, under whose name they are published.
+        if identity.is_empty() {
+            identity.clone_from(&id);
+        }
+        Self {
+            relation,
+            root,
+            id,
+            identity,
+            payload,
+            metadata,
+        }
+    }
+
+    /// Whether the payload is NULL or has no bytes. `cell` reads a column of the row.
+    pub(super) fn lacks_payload<'a>(&self, cell: impl Fn(usize) -> Cell<'a>) -> bool {
+        !self.payload.is_empty()
+            && self
+                .payload
+                .iter()
+                .all(|position| is_empty(cell(*position)))
+    }
+
+    /// The values that make the row's record, apart from its payload.
+    pub(super) fn metadata<'a>(&self, row: &[Cell<'a>]) -> Vec<Cell<'a>> {
+        select(row, &self.metadata)
+    }
+}
+
+/// `\x` is the text of an empty `bytea`.
+fn is_empty(cell: Cell<'_>) -> bool {
+    matches!(cell, Cell::Null | Cell::Text(b"" | b"\\x"))
+}
+
+/// The columns of the replica identity.
+pub(super) fn key_positions(relation: &Relation) -> Vec<usize> {
+    (0..relation.columns.len())
+        .filter(|position| relation.columns[*position].key)
+        .collect()
+}
+
+/// The value at `position`; NULL past the end.
+pub(super) fn cell_at<'a>(row: &[Cell<'a>], position: usize) -> Cell<'a> {
+    row.get(position).copied().unwrap_or(Cell::Null)
+}
+
+pub(super) fn select<'a>(row: &[Cell<'a>], positions: &[usize]) -> Vec<Cell<'a>> {
+    positions
+        .iter()
+        .map(|position| cell_at(row, *position))
+        .collect()
+}
+
+/// The stored column of this name, or those that the computed column of this name reads.
+fn positions(relation: &Relation, router: &Router, name: &str) -> Vec<usize> {
+    let names: Vec<&str> = match router.computed_column(name) {
+        Some(computed) => computed.stored_columns().collect(),
+        None => vec![name],
+    };
+    (0..relation.columns.len())
+        .filter(|position| names.contains(&relation.columns[*position].name.as_str()))
+        .collect()
+}
