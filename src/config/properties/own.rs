@@ -122,6 +122,13 @@ pub(in super::super) static OWN: Family = Family {
              protocol version 2, so that they delay other events less.",
         ),
         works(
+            "outbox.transaction.buffer.bytes",
+            Kind::Number(1, i64::MAX),
+            "16777216",
+            "How many bytes of a transaction's changes are held in memory, from its first outbox row, to merge \
+             its updates into its inserts. Beyond that, an update of one of its own rows stops the connector.",
+        ),
+        works(
             "offset.gap.strategy",
             Kind::Choice(&["stop", "recover"]),
             "stop",

@@ -150,7 +150,8 @@ pub(in crate::config) static ROUTER: Family = Family {
             "table.op.invalid.behavior",
             Kind::Choice(&["warn", "error", "fatal"]),
             "warn",
-            "What an UPDATE of an outbox row does, if the publication publishes updates: log a warning, log an error, or stop.",
+            "What an UPDATE of an outbox row from an earlier transaction does, if the publication publishes updates: log a \
+             warning, log an error, or stop. When absent, such an update is only counted.",
         ),
         works(
             "tracing.span.context.field",

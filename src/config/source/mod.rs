@@ -95,6 +95,8 @@ pub(super) fn read(
             update_events: !skips("u") && !marks_rows,
             delete_events: !skips("d") && !marks_rows,
             truncate_events: !skips("t"),
+            transaction_buffer: (!skips("u") && !skips("c"))
+                .then(|| own.number("outbox.transaction.buffer.bytes")),
             message_prefixes: view.filter("message.prefix"),
             columns: columns(settings),
             values: values::read(&view),

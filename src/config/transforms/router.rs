@@ -48,7 +48,8 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
         invalid_op: match view.choice("table.op.invalid.behavior") {
             "fatal" => InvalidOp::Fatal,
             "error" => InvalidOp::Error,
-            _ => InvalidOp::Warn,
+            _ if view.configured("table.op.invalid.behavior").is_some() => InvalidOp::Warn,
+            _ => InvalidOp::Ignore,
         },
         expand: view.flag("table.expand.json.payload").then(|| Expand {
             nulls: empty_members(view.choice("table.json.payload.null.behavior")),

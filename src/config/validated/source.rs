@@ -174,6 +174,8 @@ pub(crate) struct Routing {
     pub(crate) truncate_events: bool,
     /// `skipped.operations` does not name `d`: transaction metadata counts deleted rows.
     pub(crate) delete_events: bool,
+    /// `outbox.transaction.buffer.bytes`; `None` if `skipped.operations` leaves nothing to merge.
+    pub(crate) transaction_buffer: Option<usize>,
     /// Topic of BEGIN and END records, with `provide.transaction.metadata`.
     pub(crate) transaction_topic: Option<String>,
     /// `message.prefix.include.list` and `.exclude.list`.

@@ -249,6 +249,8 @@ pub(crate) enum Place {
 /// `table.op.invalid.behavior`: an UPDATE of an outbox row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InvalidOp {
+    /// The property is absent: drop the change.
+    Ignore,
     /// Log a warning, drop the change.
     Warn,
     /// Log an error, drop the change.

@@ -300,7 +300,7 @@ pub(super) fn needs_updates(connector: &SourceConnector) -> bool {
     let routing = &connector.routing;
     let rejects = routing.transforms.iter().any(|transform| {
         matches!(&transform.kind, TransformKind::EventRouter(router)
-            if !matches!(router.invalid_op, InvalidOp::Warn))
+            if matches!(router.invalid_op, InvalidOp::Error | InvalidOp::Fatal))
     });
     (routing.update_events && rejects)
         || (routing.transaction_topic.is_some() && (routing.update_events || routing.delete_events))

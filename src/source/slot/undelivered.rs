@@ -11,7 +11,7 @@ use crate::config::SourceConnector;
 use crate::offset::Ownership;
 use crate::postgres::Session;
 use crate::source::row::Event;
-use crate::source::{Foreign, ProbedSlot, Replication, Source, StartOptions};
+use crate::source::{Foreign, ProbedSlot, Replication, RouteTable, Source, StartOptions};
 
 pub(crate) struct UndeliveredChanges {
     source: Source,
@@ -24,6 +24,7 @@ impl UndeliveredChanges {
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
+        routing: RouteTable,
         ownership: Ownership,
         offset: Lsn,
         end: Lsn,
@@ -35,7 +36,11 @@ impl UndeliveredChanges {
                 ProbedSlot::Own.open(session, connector).await?
             }
         };
-        Self::start(replication, slot, connector, ownership, offset..end).await
+        let mut changes = Self::start(replication, slot, connector, ownership, offset..end).await?;
+        changes
+            .source
+            .set_routing(connector.clone().into(), routing);
+        Ok(changes)
     }
 
     /// Reads the commits in `range` from `slot`, which must be idle.

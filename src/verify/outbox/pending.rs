@@ -11,6 +11,7 @@ use super::rows::{Routed, Row, SlotItem};
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
 use crate::postgres::is_missing_publication;
+use crate::records::route_table;
 use crate::source::{Server, UndeliveredChanges};
 use crate::start::SlotStart;
 
@@ -134,6 +135,14 @@ impl Comparison {
         // An asynchronous commit is visible before the slot can send it.
         Server::new(session).request_wal_flush(reading.lsn).await?;
         let tables = start.tables.clone();
-        UndeliveredChanges::open(session, &self.connector, tables, start.offset, reading.lsn).await
+        UndeliveredChanges::open(
+            session,
+            &self.connector,
+            route_table,
+            tables,
+            start.offset,
+            reading.lsn,
+        )
+        .await
     }
 }

@@ -63,7 +63,10 @@ impl<'t> Layout<'t> {
             return Err(Failure::config(format!(
                 "the payload column {} has the type oid, and Postgres does not replicate large objects",
                 column.name
-            )).detail("Change it to text, jsonb or bytea. In JPA, remove @Lob."));
+            )).detail(
+                "Change it to text, jsonb or bytea. In JPA, remove @Lob, and map the field with \
+                 @Column(columnDefinition = \"text\"), or with @JdbcTypeCode(SqlTypes.JSON) for jsonb.",
+            ));
         }
         let key = columns::key(session, table, id, options, questions).await?;
         let headers = columns::headers(session, table, options, questions).await?;
