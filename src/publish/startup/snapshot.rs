@@ -74,11 +74,13 @@ pub(super) async fn take(
         deferred = Box::pin(plan_load(ready, &tables, withheld)).await?;
         context.telemetry.snapshot_advanced();
         rows.leave_out(&deferred);
+        Box::pin(rows.sort_outboxes(&ready.session, connector, route_table)).await?;
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
         rows.snapshot.time_us = time_us;
         rows.snapshot.is_continued = !deferred.is_empty();
         Box::pin(publish(context, learned, ready, &mut rows, (at, None))).await
     } else {
+        Box::pin(rows.sort_outboxes(&ready.session, connector, route_table)).await?;
         publish(context, learned, ready, &mut rows, (at, None)).await
     };
     if matches!(taken, Ok(Some(_))) && deferred.is_empty() {

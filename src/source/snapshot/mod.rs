@@ -2,36 +2,41 @@
 //!
 //! Each table is one plain SELECT over our own connection, read as it arrives: the socket is the
 //! only cursor, so memory does not depend on the table's size, and rows have the stream's layout
-//! without being copied.
+//! without being copied. The server sorts the rows of an outbox first.
 
 pub(super) mod existing_rows;
 pub(super) mod locks;
+mod order;
 mod projection;
+mod sorted_reads;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::RouteTable;
 use super::catalog::changes::rewritten;
 use super::catalog::{Catalog, Publication, Table};
 use super::row::{Change, Event, Operation, Relation};
 use super::slot::replication::first;
 use crate::common::diagnostic;
 use crate::common::error::Failure;
-use crate::common::log::LogCode;
+use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{Database, Pattern, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
-use crate::postgres::row::{Span, Tuple};
+use crate::postgres::row::{Cell, Column, Span, Tuple};
 use crate::postgres::{
     BACKEND, BlockingWatch, Connection, Doing, NamedRow, Purpose, Session, TextRow, identifier,
-    number, unexpected_tag,
+    number, sqlstate, unexpected_tag,
 };
 use locks::{
     LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
 };
+use order::PART_COLUMN;
 use projection::Projection;
+use sorted_reads::SortedRead;
 
 /// The rows of all outbox tables at one moment.
 pub(crate) struct SnapshotReader {
@@ -39,6 +44,9 @@ pub(crate) struct SnapshotReader {
     at: ResumePoint,
     /// The statements to read, each with its table.
     waiting: VecDeque<(Table, String)>,
+    /// The statements that replace some of those, by the OID of their first table.
+    sorted_reads: HashMap<u32, SortedRead>,
+    current: RunningRead,
     state: State,
     spans: Vec<Span>,
     /// The OIDs of the tables with a statement of the operator's.
@@ -47,8 +55,8 @@ pub(crate) struct SnapshotReader {
     projected: HashSet<u32>,
     projection: Option<Projection>,
     progress: SnapshotProgress,
-    /// The OID of the table that was read last, until it has been checked for a rewrite.
-    unchecked: Option<u32>,
+    /// The OIDs of the tables that were read last, until they have been checked for a rewrite.
+    unchecked: Vec<u32>,
     /// See [`SnapshotReader::yield_to_locks`].
     releases_locks: bool,
     /// Set for a sample, which may miss the rows of a table that is rewritten meanwhile, and for a table
@@ -58,6 +66,21 @@ pub(crate) struct SnapshotReader {
     locks_each_table: bool,
     locks: SnapshotLocks,
     blocking_watch: BlockingWatch,
+}
+
+/// The statement that was sent last.
+#[derive(Default)]
+struct RunningRead {
+    /// The tables that it reads, each with its unsorted statement.
+    tables: Vec<(Table, String)>,
+    /// It is a [`SortedRead`] that has returned no row yet.
+    is_sorting: bool,
+    /// The description of each of the tables.
+    relations: Vec<Arc<Relation>>,
+    /// How many of the descriptions have been handed out.
+    announced: usize,
+    /// The number of leading columns that only serve the order.
+    order_columns: usize,
 }
 
 /// How far a snapshot has come.
@@ -80,7 +103,7 @@ enum State {
     /// No statement is running.
     Between,
     /// A statement was sent; its columns are not described yet.
-    Asked(Box<Table>),
+    Asked,
     /// Rows arrive.
     Reading(Arc<Relation>),
 }
@@ -181,13 +204,15 @@ impl SnapshotReader {
             connection,
             at,
             waiting: VecDeque::new(),
+            sorted_reads: HashMap::new(),
+            current: RunningRead::default(),
             state: State::Between,
             spans: Vec::new(),
             overridden: HashSet::new(),
             projected: HashSet::new(),
             projection: None,
             progress: SnapshotProgress::default(),
-            unchecked: None,
+            unchecked: Vec::new(),
             releases_locks: false,
             ignores_rewrites: false,
             locks_each_table: false,
@@ -210,6 +235,19 @@ impl SnapshotReader {
         self.queue(kept);
         self.progress.estimated_rows = estimated_rows;
         left_out.iter().map(|(table, _)| table.label()).collect()
+    }
+
+    /// Makes the reader return the rows of each outbox in order. Call this after [`SnapshotReader::leave_out`], and
+    /// before anything is read.
+    pub(crate) async fn sort_outboxes(
+        &mut self,
+        session: &Session,
+        connector: &SourceConnector,
+        route_table: RouteTable,
+    ) -> Result<(), Failure> {
+        self.sorted_reads =
+            sorted_reads::plan(session, connector, route_table, &mut self.waiting).await?;
+        Ok(())
     }
 
     /// From now on, releases its table locks after each statement, and ends the transaction if another
@@ -241,7 +279,9 @@ impl SnapshotReader {
     }
 
     pub(super) fn skip_table(&mut self) {
-        self.waiting.pop_front();
+        if let Some((table, _)) = self.waiting.pop_front() {
+            self.sorted_reads.remove(&table.oid);
+        }
         self.progress.tables_done += 1;
     }
 
@@ -252,17 +292,25 @@ impl SnapshotReader {
 
     /// Releases the previous table, and tries to lock the next one. `None` if there is none.
     pub(super) async fn lock_next_table(&mut self) -> Result<Option<LockOutcome>, Failure> {
-        let Some((table, sql)) = self.waiting.front() else {
+        let Some((first, _)) = self.waiting.front() else {
             self.query("release the last table", RELEASE_LOCKS).await?;
             return Ok(None);
         };
-        let lock = if self.overridden.contains(&table.oid) {
-            lock_for_override(table, sql)
-        } else {
-            format!("{sql} LIMIT 0")
-        };
-        self.progress.table = Some(table.label());
-        self.try_lock(&lock).await.map(Some)
+        let sorted = self.sorted_reads.get(&first.oid);
+        let locks: Vec<String> = self
+            .waiting
+            .iter()
+            .take(sorted.map_or(1, |read| read.tables))
+            .map(|(table, sql)| {
+                if self.overridden.contains(&table.oid) {
+                    lock_for_override(table, sql)
+                } else {
+                    format!("{sql} LIMIT 0")
+                }
+            })
+            .collect();
+        self.progress.table = Some(first.label());
+        self.try_lock(&locks.join("; ")).await.map(Some)
     }
 
     /// Locks the tables together until the transaction ends, so that no later statement waits for one of them
@@ -373,7 +421,7 @@ impl SnapshotReader {
 
     /// Sends the next table's statement; `false` if there is none.
     pub(super) async fn read_next_table(&mut self) -> Result<bool, Failure> {
-        let Some((table, sql)) = self.waiting.pop_front() else {
+        let Some((table, sql)) = self.waiting.front() else {
             self.progress.table = None;
             return Ok(false);
         };
@@ -381,19 +429,31 @@ impl SnapshotReader {
         // With `off`, a policy that would filter the query is an error instead. That covers a policy
         // added since the check, and other tables that an overridden statement reads.
         let row_security = table.row_security;
+        let sorted = self.sorted_reads.remove(&table.oid);
+        let sql = sorted.as_ref().map_or(sql, |read| &read.sql);
         let sql = format!("SET LOCAL row_security = {row_security}; {sql}");
-        self.unchecked = Some(table.oid).filter(|_| !self.ignores_rewrites);
-        self.state = State::Asked(Box::new(table));
+        let count = sorted.as_ref().map_or(1, |read| read.tables);
+        self.current = RunningRead {
+            tables: self.waiting.drain(..count).collect(),
+            is_sorting: sorted.is_some(),
+            ..RunningRead::default()
+        };
+        self.unchecked.clear();
+        if !self.ignores_rewrites {
+            self.unchecked
+                .extend(self.current.tables.iter().map(|(table, _)| table.oid));
+        }
+        self.state = State::Asked;
         let sent = self.connection.send_query(&sql).await;
         sent.map(|()| true)
             .map_err(|failure| self.blocking_watch.explain(failure))
     }
 
     pub(super) async fn check_last_table(&mut self) -> Result<(), Failure> {
-        match self.unchecked.take() {
-            Some(oid) => self.verify_not_rewritten(oid).await,
-            None => Ok(()),
+        while let Some(oid) = self.unchecked.pop() {
+            self.verify_not_rewritten(oid).await?;
         }
+        Ok(())
     }
 
     /// Those of the table, its partitions and children that have got a new file since the snapshot was taken.
@@ -447,13 +507,16 @@ impl SnapshotReader {
     fn reading(&self) -> Result<&Arc<Relation>, Failure> {
         match &self.state {
             State::Reading(relation) => Ok(relation),
-            State::Between | State::Asked(_) => {
+            State::Between | State::Asked => {
                 Err(Failure::internal("a snapshot row came before its columns"))
             }
         }
     }
 
     pub(super) fn step(&mut self) -> Result<Option<Step>, Failure> {
+        if let Some(step) = self.announce_table() {
+            return Ok(Some(step));
+        }
         while let Some(frame) = self.connection.peek()? {
             self.connection.buffer.consume(&frame);
             match frame.tag {
@@ -461,15 +524,21 @@ impl SnapshotReader {
                     self.row(frame.body.clone())?;
                     return Ok(Some(Step::Row(frame.body)));
                 }
-                b'T' => return self.describe(frame.body).map(Some),
+                b'T' => {
+                    self.describe(frame.body)?;
+                    return Ok(self.announce_table());
+                }
                 b'E' => {
                     let error = self.connection.error(&frame)?;
                     let failure = error.into_failure(&self.attempt(), Doing::Anything);
-                    return Err(self.blocking_watch.explain(failure));
+                    if !self.current.is_sorting || !may_be_due_to_sort(&failure) {
+                        return Err(self.blocking_watch.explain(failure));
+                    }
+                    self.read_unsorted(&failure);
                 }
                 b'Z' => {
                     self.state = State::Between;
-                    self.progress.tables_done += 1;
+                    self.progress.tables_done += self.current.tables.len();
                     return Ok(None);
                 }
                 b'C' | b'N' | b'S' => {}
@@ -477,6 +546,26 @@ impl SnapshotReader {
             }
         }
         Ok(None)
+    }
+
+    /// The next description of the running statement's tables. All of them precede its rows.
+    fn announce_table(&mut self) -> Option<Step> {
+        let relation = Arc::clone(self.current.relations.get(self.current.announced)?);
+        self.current.announced += 1;
+        Some(Step::Relation(relation))
+    }
+
+    /// Queues the tables of a failed sort again. Locking the first one rolls the failed statement back.
+    fn read_unsorted(&mut self, failure: &Failure) {
+        warn!(
+            LogCode::SnapshotUnsorted,
+            error = %failure,
+            "Postgres cannot sort the outbox, so the snapshot may publish the events of a key out of order"
+        );
+        self.unchecked.clear();
+        for statement in std::mem::take(&mut self.current).tables.into_iter().rev() {
+            self.waiting.push_front(statement);
+        }
     }
 
     pub(super) fn attempt(&self) -> String {
@@ -491,6 +580,15 @@ impl SnapshotReader {
         let bytes = self.connection.buffer.bytes(body);
         let parsed = parse_data_row(bytes, &mut self.spans);
         parsed.map_err(|error| Failure::internal(self.attempt()).caused_by(error))?;
+        self.current.is_sorting = false;
+        if self.current.order_columns > 0 {
+            let part = Tuple::new(bytes, &self.spans).cell(self.current.order_columns - 1);
+            let relation = self.current.relation_of(part).ok_or_else(|| {
+                Failure::internal(format!("{}: a row of an unknown table", self.attempt()))
+            })?;
+            self.state = State::Reading(relation);
+            self.spans.drain(..self.current.order_columns);
+        }
         if self.spans.len() != columns {
             return Err(Failure::internal(format!(
                 "{}: a row of {} columns where {columns} were described",
@@ -505,20 +603,29 @@ impl SnapshotReader {
         Ok(())
     }
 
-    fn describe(&mut self, body: Range<usize>) -> Result<Step, Failure> {
+    fn describe(&mut self, body: Range<usize>) -> Result<(), Failure> {
         let bytes = self.connection.buffer.bytes(body);
-        let columns = parse_described_columns(bytes)
+        let mut described = parse_described_columns(bytes)
             .map_err(|error| Failure::internal(self.attempt()).caused_by(error))?;
-        let State::Asked(table) = &self.state else {
+        let (State::Asked, Some((table, _))) = (&self.state, self.current.tables.first()) else {
             return Err(Failure::internal(format!(
                 "{}: columns were described twice",
                 self.attempt()
             )));
         };
-        let mut columns = Vec::from_iter(columns.into_iter().map(|(mut column, origin)| {
+        self.current.order_columns = described
+            .iter()
+            .position(|(column, _)| column.name == PART_COLUMN)
+            .map_or(0, |position| position + 1);
+        described.drain(..self.current.order_columns);
+        // The columns of a union have no origin.
+        let is_union = self.current.tables.len() > 1;
+        let mut columns = Vec::from_iter(described.into_iter().map(|(mut column, origin)| {
             // A query describes a domain by its base type, unlike the stream.
-            let declared = table.column(&column.name).filter(|_| origin == table.oid);
-            if let Some(declared) = declared.filter(|it| it.is_domain) {
+            if (is_union || origin == table.oid)
+                && let Some(declared) = table.column(&column.name)
+                && declared.is_domain
+            {
                 column.type_oid = declared.type_oid;
                 column.type_modifier = declared.type_modifier;
             }
@@ -530,20 +637,47 @@ impl SnapshotReader {
             self.projection = Some(projection);
             columns = of_table;
         }
-        for column in &mut columns {
-            column.key = table.column(&column.name).is_some()
-                && table.is_in_identity(table.identity, &column.name);
-        }
-        let relation = Arc::new(Relation {
-            oid: table.oid,
-            schema: table.name.0.clone(),
-            table: table.name.1.clone(),
-            replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
-            columns,
-        });
-        self.state = State::Reading(Arc::clone(&relation));
-        Ok(Step::Relation(relation))
+        self.current.relations = self
+            .current
+            .tables
+            .iter()
+            .map(|(table, _)| Arc::new(relation(table, columns.clone())))
+            .collect();
+        self.state = State::Reading(Arc::clone(&self.current.relations[0]));
+        Ok(())
     }
+}
+
+/// Describes `table` as the stream would.
+fn relation(table: &Table, mut columns: Vec<Column>) -> Relation {
+    for column in &mut columns {
+        column.key = table.column(&column.name).is_some()
+            && table.is_in_identity(table.identity, &column.name);
+    }
+    Relation {
+        oid: table.oid,
+        schema: table.name.0.clone(),
+        table: table.name.1.clone(),
+        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
+        columns,
+    }
+}
+
+impl RunningRead {
+    /// The table of a row with this value in [`PART_COLUMN`].
+    fn relation_of(&self, part: Cell<'_>) -> Option<Arc<Relation>> {
+        let Cell::Text(digits) = part else {
+            return None;
+        };
+        let index: usize = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        self.relations.get(index).cloned()
+    }
+}
+
+/// Whether the unsorted statements may succeed: the sort has lacked disk space or has exceeded a limit, or a column
+/// cannot be read or compared. If the cause is another, they report it.
+fn may_be_due_to_sort(failure: &Failure) -> bool {
+    sqlstate(failure).is_some_and(|code| matches!(code.get(..2), Some("0A" | "42" | "53" | "54")))
 }
 
 impl fmt::Debug for SnapshotReader {
@@ -666,7 +800,15 @@ pub(super) async fn tables_to_read(
     let mut found = Vec::new();
     for table in tables {
         if by_leaves(&table) {
-            found.extend(leaves(&table).iter().filter_map(|oid| states.remove(oid)));
+            for mut leaf in leaves(&table).iter().filter_map(|oid| states.remove(oid)) {
+                // One statement sorts the partitions of an outbox, and an attached one may have another column order.
+                if connector.change_events.is_none() {
+                    leaf.columns.sort_by_key(|column| {
+                        table.columns.iter().position(|own| own.name == column.name)
+                    });
+                }
+                found.push(leaf);
+            }
         } else if !is_read_with_parent(connector, &table) {
             found.push(table);
         }

@@ -398,8 +398,9 @@ fn the_existing_rows_come_once_although_the_first_snapshot_was_killed() {
 fn a_snapshot_whose_query_pauses_for_longer_than_a_transaction_may_last_ends() {
     let mut scene = Scene::new("once");
     scene.events("order", "k", 1, 4_000);
+    // The LIMIT keeps walpost from sorting, which would move the pause before the first row.
     let slow = "select * from outbox
-        where case payload->>'n' when '3000' then pg_sleep(6) is not null else true end";
+        where case payload->>'n' when '3000' then pg_sleep(6) is not null else true end limit all";
     let connector = connector(&scene)
         .set("producer.override.transaction.timeout.ms", "3000")
         .set("snapshot.select.statement.overrides", "public.outbox")

@@ -45,7 +45,7 @@ pub(crate) struct RowColumns {
     pub(crate) key: Option<String>,
     /// `key` names a computed column, which SQL cannot read.
     pub(crate) key_is_computed: bool,
-    pub(super) route: Option<String>,
+    pub(crate) route: Option<String>,
     pub(crate) route_is_computed: bool,
     /// The router has a computed column in any role.
     pub(crate) has_computed: bool,
@@ -56,6 +56,8 @@ pub(crate) struct RowColumns {
     pub(crate) version_is_guessed: bool,
     /// The name of the column that increases with each insert.
     pub(crate) sequence: Option<String>,
+    /// `outbox.sequence.column` names it, which promises that a key's events are committed in its order.
+    pub(crate) sequence_is_named: bool,
     /// The name of the column that says when a row was inserted.
     pub(crate) time: Option<String>,
     /// The time column is a `timestamp without time zone`, so its values may be in any time zone.
@@ -108,6 +110,7 @@ impl RowColumns {
                 && options.version_column.is_none()
                 && sent_version.is_none(),
             sequence: name(sequence),
+            sequence_is_named: sequence.is_some() && options.sequence_column.is_some(),
             time: name(time),
             time_is_local: time.is_some_and(|(_, type_oid)| type_oid == TIMESTAMP),
         }

@@ -249,7 +249,7 @@ fn insert_time(table: &ComparedTable) -> String {
 }
 
 /// An `ORDER BY` list for the order of the inserts, without commit timestamps.
-pub(super) fn insert_order(table: &ComparedTable) -> String {
+fn insert_order(table: &ComparedTable) -> String {
     let time = column_or_null(&table.columns.time, "timestamptz");
     let sequence = column_or_null(&table.columns.sequence, "bigint");
     format!("{sequence}, {time}, age(xmin) DESC, {COMMAND_ID}, ctid")

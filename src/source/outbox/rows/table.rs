@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::OutboxReader;
 use super::cleanup::has_cutoff;
 use super::columns::RowColumns;
-use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_order};
+use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::xid::{FullXid, Xid};
@@ -424,15 +424,14 @@ impl ComparedTable {
         self.members.len()
     }
 
-    /// A snapshot's statement for the unsent rows, in the order in which they were inserted.
+    /// A snapshot's statement for the unsent rows, which the snapshot sorts.
     pub(crate) fn select_unsent(&self) -> String {
         let columns: Vec<String> = self.published.iter().map(|name| identifier(name)).collect();
         format!(
-            "SELECT {} FROM {} AND {} ORDER BY {}",
+            "SELECT {} FROM {} AND {}",
             columns.join(", "),
             self.source(),
-            Condition::Unsent.sql(self),
-            insert_order(self)
+            Condition::Unsent.sql(self)
         )
     }
 
