@@ -17,7 +17,7 @@ create table outbox_messages (id int8 generated always as identity primary key, 
 -- case: feature-toggle-platform/feature-toggle-outbox
 -- asks: --sent-value
 -- with: --sent-value SENT
--- says: id event_id | payload payload_json | unsent NOT (status = 'SENT') | order created_at, ctid
+-- says: id event_id | payload payload_json | unsent NOT (status = 'SENT') | order created_at, age(xmin) DESC, cmin::text::bigint, ctid
 create table outbox_events (event_id uuid primary key, type varchar(100) not null,
     payload_json jsonb not null, created_at timestamptz not null default now(),
     attempts int not null default 0, max_attempts int not null, status varchar(20) not null,
@@ -42,7 +42,7 @@ create table outbox (id bigserial primary key, created_at timestamptz not null, 
 -- case: Felyppe1/movie-theater-ddd-v2
 -- asks: --topic
 -- with: --topic {event_name}
--- says: sent processed_on = now() | order occurred_on, ctid
+-- says: sent processed_on = now() | order occurred_on, age(xmin) DESC, cmin::text::bigint, ctid
 create table "Outbox" (id text primary key, event_name text not null, payload jsonb not null,
     occurred_on timestamp(3) not null default current_timestamp, processed_on timestamp(3));
 
@@ -91,7 +91,7 @@ create table message_outbox (id bigserial primary key, message_type text not nul
 -- case: TYAlvoro/ShopOnline
 -- asks: --topic
 -- with: --topic orders
--- says: sent processedat = now() | order occurredon, ctid
+-- says: sent processedat = now() | order occurredon, age(xmin) DESC, cmin::text::bigint, ctid
 create table outbox (id uuid primary key, occurredon timestamp, type text, payload text, processedat timestamp);
 
 -- case: artandrey/scheduled-notifications-test-task

@@ -1,7 +1,7 @@
 -- One table for each rule by which `init` concludes, asks or rejects. mod.rs describes the format.
 
 -- case: Entity Framework's names in another schema
--- says: sent "ProcessedOnUtc" = now() | key PartitionKey | payload Content | order "OccurredOnUtc", ctid | does not honour NextAttemptAt
+-- says: sent "ProcessedOnUtc" = now() | key PartitionKey | payload Content | order "OccurredOnUtc", age(xmin) DESC, cmin::text::bigint, ctid | does not honour NextAttemptAt
 create schema "Sales";
 create table "Sales"."OutboxMessages" ("Id" uuid primary key, "Topic" text, "PartitionKey" text,
     "Content" text, "OccurredOnUtc" timestamp not null, "ProcessedOnUtc" timestamp, "NextAttemptAt" timestamp);
@@ -98,7 +98,7 @@ insert into outbox (sent_at) values (extract(epoch from now()) * 1000);
 -- case: a time that is no marker, and columns with other names
 -- asks: --id-column | --payload-column | --delete-sent
 -- with: --id-column nr --payload-column blob --key-column order_id --delete-sent
--- says: sent deleted | unsent every row | order published_at, nr, ctid
+-- says: sent deleted | unsent every row | order published_at, nr, age(xmin) DESC, cmin::text::bigint, ctid
 -- rejects: --sent-column published_at | is not NULL in a new row
 create table outbox (nr int unique, topic text, order_id uuid, blob bytea,
     published_at timestamptz not null default now(), unique (topic, nr));
@@ -106,7 +106,7 @@ create table outbox (nr int unique, topic text, order_id uuid, blob bytea,
 -- case: a column that may be the key; no order
 -- asks: the key may be order_id or id
 -- with: --no-key
--- says: key none | order ctid | give --order-by
+-- says: key none | order age(xmin) DESC, cmin::text::bigint, ctid
 -- rejects: --topic {id} | neither text nor an enum
 -- rejects: --topic a/b | is not a topic name
 -- rejects: --no-key --headers-column id | neither json
@@ -230,7 +230,7 @@ insert into outbox (id) values ('01900000-0000-7000-8000-000000000001');
 create table outbox (id serial primary key, topic text, payload text, published_at timestamp(0) default null);
 
 -- case: a date is no time column
--- says: order event_date, ctid
+-- says: order event_date, age(xmin) DESC, cmin::text::bigint, ctid
 create table outbox (id uuid primary key, topic text, payload text, sent bool, event_date date not null);
 
 -- case: ULIDs give the order
@@ -239,7 +239,7 @@ create table outbox (id text primary key, topic text, payload text, sent bool);
 insert into outbox (id) values ('01HZX3K5V8Q2M7N4P6R9S0T1WB');
 
 -- case: a number for the events of each key
--- says: order sequence_number, occurred_at, ctid
+-- says: order sequence_number, occurred_at, age(xmin) DESC, cmin::text::bigint, ctid
 create table outbox (id uuid primary key, topic text, payload text, sent bool, aggregate_id text,
     sequence_number int8, occurred_at timestamptz, unique (aggregate_id, sequence_number));
 insert into outbox (id) values (gen_random_uuid());
@@ -258,7 +258,7 @@ create table outbox (id serial primary key, topic char(30), payload text, sent b
 -- case: Spring Modulith
 -- asks: --topic
 -- with: --topic orders
--- says: payload serialized_event | unsent completion_date IS NULL | order publication_date, ctid | every listener_id
+-- says: payload serialized_event | unsent completion_date IS NULL | order publication_date, age(xmin) DESC, cmin::text::bigint, ctid | every listener_id
 create table event_publication (id uuid primary key, listener_id text, event_type text, serialized_event text,
     publication_date timestamptz not null, completion_date timestamptz);
 

@@ -307,10 +307,15 @@ impl<'t> Layout<'t> {
         let partition = columns::partition(self.table).map(|it| format!("{}:partition", it.name));
         let placed: Vec<String> = placed.chain(partition).collect();
         let has_decimals = self.table.columns.iter().any(|it| it.kind == Kind::Numeric);
-        let ordered_by = |kind, usual: &str| {
-            let column = self.order.columns.first().filter(|it| it.kind == kind)?;
-            (column.plain() != usual && !column.date).then(|| column.name.clone())
-        };
+        let ordered_by = self.order.columns.first();
+        // The property promises that a key's events are committed in this order, which only the user can know.
+        let sequence = ordered_by
+            .filter(|column| self.order.is_named && column.kind != Kind::Timestamp)
+            .map(|column| column.name.clone());
+        let time = ordered_by
+            .filter(|column| column.kind == Kind::Timestamp)
+            .filter(|column| column.plain() != "createdat" && !column.date)
+            .map(|column| column.name.clone());
         let statement = self.statement();
         let label = self.table.label();
         let override_name = format!("snapshot.select.statement.overrides.{label}");
@@ -351,11 +356,8 @@ impl<'t> Layout<'t> {
             ),
             // A publication that walpost creates would also publish the marking.
             ("publication.autocreate.mode", text("disabled")),
-            ("outbox.sequence.column", ordered_by(Kind::Integer, "id")),
-            (
-                "outbox.time.column",
-                ordered_by(Kind::Timestamp, "createdat"),
-            ),
+            ("outbox.sequence.column", sequence),
+            ("outbox.time.column", time),
             ("snapshot.select.statement.overrides", Some(label)),
             (&override_name, Some(select)),
             (

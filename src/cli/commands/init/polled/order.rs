@@ -12,14 +12,18 @@ use crate::postgres::Session;
 
 const VERSION: &str = "sequence seq sequencenumber seqno position aggregateversion version";
 
+const BY_TRANSACTION: &str = "age(xmin) DESC, cmin::text::bigint, ctid";
+
 /// The order in which the rows were inserted.
 #[derive(Debug)]
 pub(super) struct Order<'t> {
     pub(super) columns: Vec<&'t Column>,
+    /// `--order-by` has named the columns.
+    pub(super) is_named: bool,
     /// Numbers the events of each key. It precedes the columns, since clocks can go back.
     version: Option<&'t Column>,
-    /// The columns can be equal. The position of an unsent row is then the best evidence, since it
-    /// is rarely updated; a random id is none.
+    /// The columns can be equal. The transaction of an unsent row is then the best evidence, since the
+    /// row is rarely updated; a random id is none.
     ties: bool,
 }
 
@@ -31,7 +35,7 @@ impl Order<'_> {
             .iter()
             .chain(self.columns.iter().filter(is_other));
         let columns = columns.map(|column| column.sql.as_str());
-        let terms: Vec<&str> = columns.chain(self.ties.then_some("ctid")).collect();
+        let terms: Vec<&str> = columns.chain(self.ties.then_some(BY_TRANSACTION)).collect();
         terms.join(", ")
     }
 }
@@ -74,12 +78,10 @@ pub(super) async fn find<'t>(
             }
         }
     }
-    if columns.is_empty() {
-        questions.advise("no column records the order of the rows, so the snapshot reads them as they are stored", "If a column does, give --order-by.");
-    }
     let ties = !columns.iter().any(|it| it.serial || it.primary);
     Ok(Order {
         columns,
+        is_named: !options.order_by.is_empty(),
         version,
         ties,
     })
