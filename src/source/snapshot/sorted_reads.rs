@@ -143,12 +143,13 @@ fn is_sortable(sql: &str) -> bool {
         && !UNSORTABLE.split(' ').any(|word| words.contains(&word))
 }
 
-/// `sql` in lower case, without the contents of quotes and parentheses, and with spaces around its punctuation.
+/// `sql` in lower case, without line comments and the contents of quotes and parentheses, and with spaces around its punctuation.
 fn outline(sql: &str) -> String {
     let mut outline = String::new();
     let mut quote = None;
     let mut depth = 0;
-    for character in sql.chars() {
+    let mut characters = sql.chars().peekable();
+    while let Some(character) = characters.next() {
         match (quote, character) {
             (Some(open), _) => {
                 if character == open {
@@ -158,6 +159,10 @@ fn outline(sql: &str) -> String {
             (None, '\'' | '"') => {
                 quote = Some(character);
                 outline.push('_');
+            }
+            (None, '-') if characters.peek() == Some(&'-') => {
+                quote = Some('\n');
+                outline.push(' ');
             }
             (None, '(') => {
                 depth += 1;
@@ -182,6 +187,7 @@ mod tests {
         for sql in [
             r#"SELECT "id", "order" FROM ONLY "public"."out box" WHERE (a > 1)"#,
             "select * from outbox where aggregatetype = 'order'",
+            "select * from outbox where (sent_at is null -- :) in order\n)",
             "select\n* from outbox as o where id in (select id from other order by id limit 5)",
         ] {
             assert!(is_sortable(sql), "{sql}");

@@ -103,18 +103,14 @@ pub(crate) fn expect_record_as_in_readme(client: &mut ::postgres::Client, bootst
 }
 
 #[test]
-fn the_snapshot_query_sorts_rows() {
+fn the_snapshot_sorts_rows_by_version() {
     let mut scene = Scene::bare("sorted", Postgres::shared(), Kafka::shared());
     scene.sql(&file("outbox.sql"));
     scene.sql(
         "INSERT INTO outbox (aggregatetype, aggregateid, type, payload, version)
          SELECT 'order', 'k', 'T', to_jsonb(n), n FROM unnest(ARRAY[3, 1, 2]) n",
     );
-    let mut connector = scene.connector();
-    for line in sample("docs/guarantees.md", "properties").lines() {
-        let (name, value) = line.split_once('=').unwrap();
-        connector = connector.set(name, value);
-    }
+    let connector = scene.connector();
     let _walpost = Walpost::start(&scene.worker(), &[&connector]);
     let mut tail = scene.tail("order");
     let values: Vec<_> = tail.at_least(3).iter().map(Record::value_text).collect();

@@ -14,6 +14,7 @@ pub(crate) mod restart;
 mod slot_guard;
 mod slot_owner;
 mod snapshot;
+mod snapshot_order;
 mod standby;
 mod startup;
 mod wal;
