@@ -26,6 +26,9 @@ services:
       - postgres
       - -c
       - wal_level=logical
+      # Shows a recovery in which order the events of a key were committed.
+      - -c
+      - track_commit_timestamp=on
       # The slot of a stopped connector must not fill the disk; see docs/wal-retention.md.
       - -c
       - max_slot_wal_keep_size=10GB

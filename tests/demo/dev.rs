@@ -77,7 +77,13 @@ pub(super) fn run() {
 }
 
 fn serve(ports: &Ports) {
-    let postgres = Postgres::on_port(ports.postgres, &[("max_slot_wal_keep_size", "10GB")]);
+    let postgres = Postgres::on_port(
+        ports.postgres,
+        &[
+            ("max_slot_wal_keep_size", "10GB"),
+            ("track_commit_timestamp", "on"),
+        ],
+    );
     postgres.create_database("shop");
     postgres
         .connect("shop")

@@ -173,21 +173,23 @@ static SERVICES: [Service; 8] = [
 
 impl Service {
     /// Adds the way to `wal_level = logical` to `problem`. `cluster` is the server's `cluster_name`, which Patroni
-    /// sets. Commit timestamps need a restart too, so they are advised with it.
+    /// sets. Commit timestamps, which order a recovery, need a restart too, so the same step turns them on.
     pub(super) fn with_wal_level_remedy(
         &self,
         problem: Failure,
         cluster: &str,
         has_commit_timestamps: bool,
     ) -> Failure {
-        const TIMESTAMPS: &str =
-            "Also record commit timestamps, so that a recovery can publish events in commit order";
+        let mut settings = vec![("wal_level", "logical")];
+        if !has_commit_timestamps {
+            settings.push(("track_commit_timestamp", "on"));
+        }
         match self.enable {
             Enable::AlterSystem => {
-                let mut steps = vec![Step::sql("Change it as a superuser", "ALTER SYSTEM SET wal_level = logical")];
-                if !has_commit_timestamps {
-                    steps.push(Step::sql(TIMESTAMPS, "ALTER SYSTEM SET track_commit_timestamp = on"));
-                }
+                let steps = Step::statements(
+                    "Change it as a superuser",
+                    settings.iter().map(|(name, value)| format!("ALTER SYSTEM SET {name} = {value}")),
+                );
                 problem
                     .detail(
                         "After the change, restart the server. A managed service has its own setting instead, \
@@ -196,11 +198,10 @@ impl Service {
                     .steps(steps)
             }
             Enable::Patroni => {
-                let edit = |setting| format!("patronictl edit-config --pg {setting}");
-                let mut steps = vec![Step::shell_line("Change it in Patroni", edit("wal_level=logical"))];
-                if !has_commit_timestamps {
-                    steps.push(Step::shell_line(TIMESTAMPS, edit("track_commit_timestamp=on")));
-                }
+                let options: Vec<String> =
+                    settings.iter().map(|(name, value)| format!("--pg {name}={value}")).collect();
+                let edit = format!("patronictl edit-config {}", options.join(" "));
+                let mut steps = vec![Step::shell_line("Change it in Patroni", edit)];
                 let cluster = if cluster.is_empty() { "CLUSTER" } else { cluster };
                 steps.push(Step::command("Restart the servers", &["patronictl", "restart", cluster]));
                 problem.steps(steps)
