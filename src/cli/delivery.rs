@@ -90,6 +90,9 @@ pub(crate) struct Verify {
     /// connector publishes the rows and deletes that the topics lack.
     #[arg(long)]
     pub(crate) repair: bool,
+    /// Also repair the outbox events of a key whose order is unknown, unless their topic is compacted.
+    #[arg(long, requires = "repair")]
+    force: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
     pub(crate) format: LetterFormat,
@@ -135,6 +138,7 @@ impl Verify {
         VerifyRequest {
             since_ms: (!self.all).then_some(self.since),
             repair: self.repair,
+            force: self.force,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! digit in a direct cast to `numeric`. That version's `numeric` also has no infinity.
 
 /// A `numeric`. An infinite timestamp gives a number beyond all others, and beyond `i64`.
-pub(crate) fn epoch_seconds(timestamp: &str) -> String {
+fn epoch_seconds(timestamp: &str) -> String {
     format!("replace(extract(epoch FROM {timestamp})::text, 'Infinity', '1e20')::numeric")
 }
 

@@ -40,7 +40,7 @@ pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;
 pub(crate) use cursor::Malformed;
 pub(crate) use encoding::to_utf8;
-pub(crate) use epoch::{epoch_microseconds, epoch_seconds};
+pub(crate) use epoch::epoch_microseconds;
 pub(crate) use lock_wait::{
     LockTimeout, LockWait, is_any_locked, is_lock_conflict, is_unknown_table,
     lock_against_migrations, sample_row, sample_rows, table_rows, try_with_locks,

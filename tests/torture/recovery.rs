@@ -3,7 +3,8 @@
 //!
 //! A recovery follows the order of harm. It never loses an event. It reorders a key only with a warning,
 //! and on a compacted topic only if it is forced. It repeats only records that Kafka has deleted. It stops
-//! for an operator only if it could overwrite newer state or, with exactly-once delivery, repeat an event.
+//! for an operator only if it could overwrite newer state, reorder a key that has no versions or, with exactly-once
+//! delivery, repeat an event.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -23,6 +24,7 @@ use crate::support::command::Finished;
 const BEGAN: &str = "comparing the outbox with Kafka";
 const FINISHED: &str = "\"message\":\"recovered\"";
 const UNORDERED: &str = "the order of recovered events is not guaranteed";
+const UNKNOWN_ORDER: &str = "nothing to show the order";
 const IN_DOUBT: [&str; 2] = ["Kafka lacks", "recover --force"];
 
 /// A kill is given up if no recovery begins within this time.
@@ -119,8 +121,10 @@ pub(crate) fn may_stop(layout: Layout, promise: Promise, log: &str) -> bool {
         TopicKind::Aged => promise == Promise::ExactlyOnce,
         TopicKind::Compacted => true,
     };
+    // A rewrite of the table takes the commit timestamps from its rows.
+    let lacks_order = layout.table != Table::Versioned && log.contains(UNKNOWN_ORDER);
     // A full disk cuts the log off.
-    can_harm && (log.lines().any(is_in_doubt) || !log.contains("ERROR"))
+    (can_harm || lacks_order) && (log.lines().any(is_in_doubt) || !log.contains("ERROR"))
 }
 
 /// Runs `walpost recover --force`, and returns whether it has warned about the order.

@@ -61,7 +61,8 @@ impl Servers {
             // For row filters and column lists.
             Postgres::at_least(15, &[SETTINGS, &delays].concat())
         } else {
-            Postgres::private(SETTINGS)
+            // As `init` advises. Without it, a recovery of a table without versions stops.
+            Postgres::private(&[SETTINGS, &[("track_commit_timestamp", "on")]].concat())
         };
         Self {
             to_postgres: Relay::to(postgres.port()),

@@ -1,12 +1,12 @@
-//! Warns of an outbox table whose rows a recovery could sort by time only.
+//! Warns of an outbox table whose recovery would stop, because nothing shows the order of a key's events.
 //!
 //! Versions count as an order if they are set, and distinct within each key, in the latest 1,000 rows.
 
 use crate::common::check_result::{Checks, Subject};
-use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::postgres::{Session, literal, qualified};
+use crate::postgres::Session;
 use crate::source::ComparedTable;
 use crate::verify::outbox::sample_versions;
 
@@ -34,67 +34,62 @@ async fn warning(
     connector: &SourceConnector,
     table: &ComparedTable,
 ) -> Result<Option<Diagnostic>, Failure> {
-    const SETTING: &str = "SELECT current_setting('track_commit_timestamp')";
-    let setting = session.row("read track_commit_timestamp", SETTING).await?;
-    if setting.get(0) == Some("on") {
-        return Ok(None);
-    }
-    let Some(lack) = lack_of_sequence(session, table).await? else {
+    let Some(timestamps) = lack_of_commit_timestamps(session, table).await? else {
         return Ok(None);
     };
+    let mut has_null_sequence = false;
+    if table.columns.sequence_is_named {
+        has_null_sequence = table.lacks_sequence_values(session).await?;
+        if !has_null_sequence {
+            return Ok(None);
+        }
+    }
     let Some(versions) = lack_of_versions(session, connector, table).await? else {
         return Ok(None);
     };
     let warning = Diagnostic::new(format!(
-        "a recovery can reorder the events of a key, because table {} {lack}, {versions}, and there are no \
-         commit timestamps",
+        "a recovery of table {} stops if a key has missing events of several transactions, because {versions}, \
+         and {timestamps}",
         table.label
     ))
     .detail(
-        "If a column orders the events, name it in outbox.sequence.column or outbox.version.column. \
-         Restarting Postgres with track_commit_timestamp = on also gives an order.",
+        "Commit timestamps show the order of rows that are not updated: set track_commit_timestamp = on, and \
+         restart Postgres. A counter for each key shows it too, if outbox.version.column names it.",
     );
-    if table.columns.sequence.is_none() {
-        return Ok(Some(warning.steps(add_sequence(table))));
-    }
-    let remedy = "Otherwise, give that column a default, and its writers USAGE on the sequence.";
-    Ok(Some(
-        warning
-            .detail(remedy)
+    Ok(Some(match &table.columns.sequence {
+        Some(name) if has_null_sequence => warning
+            .detail(format!(
+                "The table has NULL in its sequence column {name:?}. Give that column a default, and its writers \
+                 USAGE on the sequence."
+            ))
             .see("docs/outbox-reference.md#sequence-column"),
-    ))
+        Some(name) => warning.detail(format!(
+            "If each transaction locks its aggregate before it inserts the event, and no topic is compacted, \
+             outbox.sequence.column={name} is enough."
+        )),
+        None => warning,
+    }))
 }
 
-/// Why no sequence column orders the events.
-async fn lack_of_sequence(
+/// Why commit timestamps do not order the events. Marking does not update the rows that a recovery publishes.
+async fn lack_of_commit_timestamps(
     session: &Session,
     table: &ComparedTable,
-) -> Result<Option<String>, Failure> {
-    let Some(name) = &table.columns.sequence else {
-        return Ok(Some("has no sequence column".to_owned()));
-    };
-    let has_nulls = table.lacks_sequence_values(session).await?;
-    Ok(has_nulls.then(|| format!("has NULL in its sequence column {name:?}")))
-}
-
-/// The column of `sql/outbox.sql`. Adding it with its final default would rewrite the table.
-fn add_sequence(table: &ComparedTable) -> Vec<Step> {
-    let (schema, name) = &table.state.name;
-    let sequence = qualified(schema, &format!("{name}_seq_seq"));
-    let text = literal(&sequence);
-    let table = table.state.qualified();
-    Step::statements(
-        "Otherwise, add a sequence column",
-        [
-            format!("CREATE SEQUENCE IF NOT EXISTS {sequence}"),
-            format!("GRANT USAGE ON SEQUENCE {sequence} TO PUBLIC"),
-            format!("ALTER TABLE {table} ADD seq bigint DEFAULT 0"),
-            format!(
-                "ALTER TABLE {table} ALTER seq SET DEFAULT CASE WHEN \
-                 has_sequence_privilege({text}::regclass, 'USAGE') THEN nextval({text}) END"
-            ),
-        ],
-    )
+) -> Result<Option<&'static str>, Failure> {
+    let oids: Vec<String> = table.member_oids().map(|oid| oid.to_string()).collect();
+    let sql = format!(
+        "SELECT current_setting('track_commit_timestamp'), \
+         EXISTS (SELECT FROM unnest('{{{}}}'::oid[]) part WHERE pg_stat_get_tuples_updated(part) > 0)",
+        oids.join(",")
+    );
+    let row = session.row("read track_commit_timestamp", &sql).await?;
+    Ok(if row.get(0) != Some("on") {
+        Some("there are no commit timestamps")
+    } else if row.get(1) == Some("t") && table.unsent_condition.is_none() {
+        Some("updates have changed the commit timestamps of its rows")
+    } else {
+        None
+    })
 }
 
 /// Why versions do not order the events. A column is not enough: many applications never set it.

@@ -89,11 +89,13 @@ pub(crate) struct SlotStatus {
     pub(crate) gap: Option<String>,
 }
 
-/// Compares the rows since a time, or all, with Kafka.
+/// Compares the rows since a time, or all, with Kafka. With `force`, a repair also publishes events whose order is
+/// unknown.
 pub(crate) async fn verify(
     config: &Config,
     since_ms: Option<i64>,
     repairs: bool,
+    force: bool,
 ) -> Result<Verified, Failure> {
     let configured = config.single_source("verify")?;
     if configured.change_events.is_some() {
@@ -133,6 +135,7 @@ pub(crate) async fn verify(
         pending,
         has_gap: facts.gap(&Policy::of(&connector))?.0.is_some(),
         repairs,
+        force,
     };
     let progress = comparison.log_progress();
     let report = Verifier::new(&mut comparison).verify(&request).await?;

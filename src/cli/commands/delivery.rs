@@ -42,6 +42,8 @@ pub(crate) struct VerifyRequest {
     pub(crate) since_ms: Option<i64>,
     /// Publish the missing events.
     pub(crate) repair: bool,
+    /// Also publish those whose order is unknown.
+    pub(crate) force: bool,
 }
 
 /// Publishes the rows of a gap that Kafka lacks, and returns what to print.
@@ -154,7 +156,8 @@ pub(crate) async fn verify(
     url: Option<&str>,
     format: ListFormat,
 ) -> Result<(String, u8), Failure> {
-    let verified = admin::verify::verify(config, request.since_ms, request.repair).await?;
+    let verified =
+        admin::verify::verify(config, request.since_ms, request.repair, request.force).await?;
     let Verified {
         report,
         slot,
@@ -212,7 +215,11 @@ pub(crate) async fn verify(
     text += &id_lines("missing", &report.missing_ids, findings.missing);
     if request.repair {
         text += &overtaken_lines(report);
-        let what = "not repaired, because its order on a compacted topic is unknown; resend the newest event of its key";
+        let what = if request.force {
+            "in an unknown order, and not repaired if its topic is compacted; resend the newest event of its key"
+        } else {
+            "not repaired, because its order is unknown; on a compacted topic, resend the newest event of its key"
+        };
         text += &id_lines(what, &report.unordered_ids, report.unordered);
         for (what, ids) in [
             (
@@ -243,6 +250,11 @@ fn next_step(config: &Config, verified: &Verified, request: VerifyRequest) -> Op
         None => vec!["verify", "--all"],
     };
     match findings.conclusion().0 {
+        Conclusion::Missing if verified.report.left_out_for_order > 0 => {
+            words.extend(["--repair", "--force"]);
+            let purpose = "To publish the remaining events in the order of their inserts";
+            Some(command(config, purpose, &words))
+        }
         Conclusion::Missing if !request.repair => {
             words.push("--repair");
             Some(command(config, "To publish the missing events", &words))

@@ -303,12 +303,6 @@ impl Recovery {
 /// Warns if a recovery may publish events out of order. Call this before publishing, because a
 /// repeated recovery counts the events of an interrupted one as delivered.
 fn warn_about_order(report: &ComparisonReport) {
-    if report.has_key_in_several_tables {
-        warn!(
-            LogCode::RecoveryOrderUnknown,
-            "the order of recovered events is not guaranteed: a key has events in several outbox tables"
-        );
-    }
     if report.lower_versions > 0 {
         warn!(
             LogCode::RecoveryOrderUnknown,
@@ -321,7 +315,7 @@ fn warn_about_order(report: &ComparisonReport) {
         warn!(
             LogCode::RecoveryOrderUnknown,
             events = report.unordered,
-            "the order of recovered events is not guaranteed: a compacted topic may keep an older event of their keys"
+            "the order of recovered events is not guaranteed: nothing shows in which order their transactions were committed"
         );
     }
     if report.overtaken > report.superseded {

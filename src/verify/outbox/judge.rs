@@ -1,6 +1,6 @@
 //! Gives each selected row a state, and chooses the rows to publish.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use super::Comparison;
 use super::absent::{find_absent, has_missed_topic};
@@ -9,6 +9,7 @@ use super::decision::{Evidence, LastEvents, Rules, TableRules};
 use super::edited::EditedRows;
 use super::evidence::{KeySearch, gather_evidence};
 use super::fingerprints::Fingerprints;
+use super::key_order::KeyedRows;
 use super::report::ComparisonReport;
 use super::rows::Row;
 use super::state::{RowDecision, RowState};
@@ -135,13 +136,24 @@ impl<'a> Judge<'a> {
         report: &mut ComparisonReport,
     ) -> Result<(), Failure> {
         let last_events = self.find_last_events(comparison).await?;
+        let unordered_keys = self.find_unordered_keys(comparison, &last_events).await?;
+        let selections = comparison.selections.clone();
         let mut to_publish = HashSet::new();
-        let mut key_tables = HashMap::new();
         let reading = comparison.for_each_row(|row, id| {
             let Some(decision) = self.decide(row) else {
                 return;
             };
-            let decision = last_events.judge(row, decision, self.rules);
+            let mut decision = last_events.judge(row, decision, self.rules);
+            let key = row.record().and_then(|record| record.key);
+            if decision.is_to_be_published() && key.is_some_and(|key| unordered_keys.contains(&key))
+            {
+                decision = Evidence::with_unknown_order(decision, self.rules);
+                let columns = &selections[row.table].table.columns;
+                if !columns.sequence_is_named && report.unnamed_sequence.is_none() {
+                    report.unnamed_sequence.clone_from(&columns.sequence);
+                }
+                report.left_out_for_order += u64::from(decision.is_superseded);
+            }
             report.add(id, decision);
             if decision.state == RowState::Missing && self.is_poison(row) {
                 report.poison_id.get_or_insert_with(|| id.to_owned());
@@ -150,18 +162,39 @@ impl<'a> Judge<'a> {
                 decision.state == RowState::Missing && !self.rules.is_known_missing(row);
             if self.rules.publishes && decision.is_to_be_published() {
                 to_publish.insert(row.id);
-                let key = row.record().and_then(|record| record.key);
-                if let Some(key) = key.filter(|_| self.tables.len() > 1) {
-                    report.has_key_in_several_tables |=
-                        *key_tables.entry(key).or_insert(row.table) != row.table;
-                }
             }
         });
         reading.await?;
         // A comparison that publishes has only one round.
         comparison.to_publish = to_publish;
-        comparison.deferred = last_events.deferred();
         Ok(())
+    }
+
+    /// Arranges the rows that would be published, and returns the keys whose order nothing shows.
+    async fn find_unordered_keys(
+        &self,
+        comparison: &mut Comparison,
+        last_events: &LastEvents,
+    ) -> Result<HashSet<u64>, Failure> {
+        if !self.rules.publishes {
+            return Ok(HashSet::new());
+        }
+        let mut to_publish = HashSet::new();
+        let mut keyed = KeyedRows::default();
+        let reading = comparison.for_each_row(|row, _| {
+            if let Some(decision) = self.decide(row)
+                && last_events
+                    .judge(row, decision, self.rules)
+                    .is_to_be_published()
+            {
+                to_publish.insert(row.id);
+                keyed.add(row, self.tables);
+            }
+        });
+        reading.await?;
+        comparison.to_publish = to_publish;
+        let arranging = keyed.arrange(comparison, last_events.deferred(), self.tables, self.rules);
+        Box::pin(arranging).await
     }
 
     /// Finds each key's last event among the rows that would be published to a compacted topic.

@@ -29,6 +29,7 @@ mod evidence;
 mod fingerprints;
 pub(crate) mod horizon;
 mod judge;
+mod key_order;
 mod letters;
 mod locate;
 mod pending;
@@ -103,8 +104,10 @@ pub(crate) struct Comparison {
     cache: Option<Vec<(Row, String)>>,
     /// The rows that a recovery or repair has to publish.
     to_publish: HashSet<RowId>,
-    /// The rows to publish after all others, because each is the last event of its key on a compacted topic.
-    deferred: HashSet<RowId>,
+    /// Those of them that are published after the others, one set after the other.
+    deferred: Vec<HashSet<RowId>>,
+    /// The OIDs of the tables whose commit timestamps must not order those rows, because they may be those of updates.
+    updated_tables: HashSet<u32>,
 }
 
 /// Lists the connector's outbox tables to which an outbox event router applies.
@@ -179,7 +182,8 @@ impl Comparison {
             selections: Vec::new(),
             cache: None,
             to_publish: HashSet::new(),
-            deferred: HashSet::new(),
+            deferred: Vec::new(),
+            updated_tables: HashSet::new(),
         })
     }
 
@@ -208,10 +212,20 @@ impl Comparison {
 
     /// A reader of the rows that the comparison has chosen to publish, each key's in order.
     pub(crate) async fn into_rows_to_publish(mut self) -> Result<OutboxReader, Failure> {
+        self.select_rows_to_publish().await?;
+        Ok(self.router.reader)
+    }
+
+    async fn select_rows_to_publish(&mut self) -> Result<(), Failure> {
         let keys = self.number_keys().await?;
-        let mut reader = self.router.reader;
-        reader.select_in_order(&self.selections, self.to_publish, self.deferred, &keys);
-        Ok(reader)
+        self.router.reader.select_in_order(
+            &self.selections,
+            self.to_publish.clone(),
+            &self.deferred,
+            &self.updated_tables,
+            &keys,
+        );
+        Ok(())
     }
 
     /// Finds the topics of all outbox rows, so that later scans of Kafka also cover those to which
@@ -276,6 +290,7 @@ impl Comparison {
         self.cache = None;
         self.to_publish.clear();
         self.deferred.clear();
+        self.updated_tables.clear();
     }
 
     /// Passes each selected row and its event id to `visit`. [`RowForm::Brief`] is quicker, but

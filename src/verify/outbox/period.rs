@@ -31,6 +31,8 @@ pub(crate) struct VerifyRequest<'a> {
     /// The slot can no longer provide the rows that follow the stored offset.
     pub(crate) has_gap: bool,
     pub(crate) repairs: bool,
+    /// The repair also publishes events whose order is unknown.
+    pub(crate) force: bool,
 }
 
 /// Waits until `position` reaches `target`, stalls, or is `None`: the connector is not running.
@@ -87,6 +89,7 @@ impl<'a> Verifier<'a> {
         }
         let mut rules = Rules {
             publishes: request.repairs,
+            repairs_in_any_order: request.force,
             ..Rules::for_verification(&self.comparison.connector, horizon)
         };
         let mut report = compare(self.comparison, tables.clone(), &rules).await?;

@@ -20,17 +20,19 @@ pub(crate) struct ComparisonReport {
     /// How many absent events are not published, because they could overwrite a later event on a compacted
     /// topic.
     pub(crate) superseded: u64,
-    /// The number of missing events of a compacted topic that share their key with other missing
-    /// events, in an unknown order. A repair leaves them out, and a forced recovery publishes them.
+    /// The number of missing events that share their key with other missing events, in an unknown order. A
+    /// repair leaves them out, and a forced recovery publishes them.
     pub(crate) unordered: u64,
     pub(crate) unordered_ids: Vec<String>,
+    /// How many of those a repair has left out, but would publish with `--force`.
+    pub(crate) left_out_for_order: u64,
+    /// A sequence column that could order those events, if `outbox.sequence.column` named it.
+    pub(crate) unnamed_sequence: Option<String>,
     /// The number of missing events that are later than their key's last Kafka record, but have a
     /// lower value in the version column.
     pub(crate) lower_versions: u64,
     /// Events in Kafka whose rows a failover or restore has removed.
     pub(crate) removed_rows: u64,
-    /// A key has missing events in several tables, which are published one after the other.
-    pub(crate) has_key_in_several_tables: bool,
     pub(crate) unknown: BTreeMap<AbsenceReason, UnknownRows>,
     /// The rows that stop a recovery without `--force`, by reason.
     pub(super) needing_force: BTreeMap<AbsenceReason, DoubtfulRows>,

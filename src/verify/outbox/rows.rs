@@ -113,6 +113,18 @@ impl RoutedRecord {
 }
 
 impl Order {
+    pub(super) fn of(details: &RowDetails<'_>) -> Self {
+        Self {
+            version: details.version,
+            commit_us: details.commit_time.and_then(timestamp_micros),
+            sequence: details.sequence,
+            time_us: details.time.and_then(timestamp_micros),
+            xid: details.xid,
+            place: details.place,
+            is_sent: details.is_sent,
+        }
+    }
+
     /// Whether this row seems to have been inserted before `other` in the same table. This is a hint, not
     /// commit order.
     pub(super) fn seems_older_than(&self, other: &Self) -> bool {
@@ -473,15 +485,7 @@ fn row(details: &RowDetails<'_>, letter_key: u64, routed: Routed) -> Row {
         id: details.id,
         table: details.selection,
         letter_key,
-        order: Order {
-            version: details.version,
-            commit_us: details.commit_time.and_then(timestamp_micros),
-            sequence: details.sequence,
-            time_us: details.time.and_then(timestamp_micros),
-            xid: details.xid,
-            place: details.place,
-            is_sent: details.is_sent,
-        },
+        order: Order::of(details),
         routed,
     }
 }

@@ -109,7 +109,7 @@ impl AbsenceReason {
             ),
             Self::UnknownOrder => (
                 "unknown_order",
-                "share their key on a compacted topic, with nothing to show which is its last event",
+                "share their key, with nothing to show the order of their commits",
             ),
             Self::BeforeConnector => ("before_connector", "may be older than the connector"),
             Self::MayBeDiscarded => ("may_be_discarded", "have the id of a discarded dead letter"),
@@ -156,9 +156,10 @@ pub(super) struct RowDecision {
     pub(super) is_overtaken: bool,
     /// The row is later than its key's last record, but that record has a higher version.
     pub(super) has_lower_version: bool,
-    /// The row's topic is compacted, and nothing shows which of its key's absent rows is the last.
+    /// Nothing shows the order of its key's absent rows.
     pub(super) is_unordered: bool,
-    /// The row is not published, because it could overwrite a later event on a compacted topic.
+    /// The row is not published, because it could overwrite a later event on a compacted topic, or because
+    /// its order is unknown.
     pub(super) is_superseded: bool,
     /// The row stops a recovery unless the operator passes `--force`.
     pub(super) needs_force: bool,

@@ -44,7 +44,7 @@ impl Herder {
         let fleet = self.fleet.clone();
         let repairing = run_local_on_thread(move || async move {
             let _claim = claim;
-            let verified = async { verify(&resolved(&definition).await?, None, true).await };
+            let verified = async { verify(&resolved(&definition).await?, None, true, false).await };
             let verified = verified.await;
             let id = verified.as_ref().ok().and_then(Verified::disproved_warning);
             if let (Some(id), Some(calls)) = (id, fleet.clearances(&name)) {
@@ -89,7 +89,7 @@ impl RepairResult {
                 &conflicts.withheld,
             ),
             (
-                "not repaired, because their order on a compacted topic is unknown; resend the newest of each key:",
+                "not repaired, because their order is unknown (walpost verify --repair shows the next step):",
                 &report.unordered_ids,
             ),
             (

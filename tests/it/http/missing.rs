@@ -26,8 +26,11 @@ fn with_lost_events() -> (Outbox, Walpost) {
     let url = format!("127.0.0.1:{}", walpost.port());
     status_with(&url, "UTC (1 event)").says(&["verified through"]);
     walpost.stop();
+    // The table has nothing that would order the events of two transactions.
+    outbox.scene.sql("begin");
     insert(&mut outbox, ODD_ID);
     insert(&mut outbox, "3");
+    outbox.scene.sql("commit");
     outbox.skip_backlog();
     let walpost = outbox.start();
     (outbox, walpost)

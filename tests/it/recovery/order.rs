@@ -1,10 +1,10 @@
-//! A compacted topic keeps each key's newest event, or the recovery stops.
+//! A key's events are recovered in commit order, or the recovery stops.
 
 use crate::support::Postgres;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::postgres::Shutdown;
 
-const UNKNOWN_ORDER: [&str; 3] = ["which is its last event", "--force", "resend the newest"];
+const UNKNOWN_ORDER: [&str; 3] = ["nothing to show the order", "--force", "resend the newest"];
 const CONTRADICTED: &str = "contradict the version column";
 
 /// Has delivered event 3, and has a sequence column.
@@ -71,6 +71,42 @@ fn a_recovery_stops_if_it_cannot_know_the_last_event_of_a_compacted_key() {
 }
 
 #[test]
+fn on_any_topic_the_events_of_several_transactions_need_evidence_or_force() {
+    let mut outbox = with_gap(Outbox::new("order"), "delete");
+    overlap(&mut outbox, "null");
+    outbox.spawn().expect_exit(3, &UNKNOWN_ORDER);
+    let refused = outbox.run(&["recover"]).expect(3);
+    refused.says(&["outbox.sequence.column=seq"]);
+    outbox.assert_exactly([3]);
+    let forced = outbox.run(&["recover", "--force"]).expect(0);
+    forced.says(&["not guaranteed"]);
+    outbox.assert_exactly([3, 9, 6]);
+
+    overlap(&mut outbox, "null");
+    outbox.lose(4..=4);
+    outbox.deliver(5..=5);
+    let repair = outbox.run(&["verify", "--repair"]).expect(3);
+    repair.says(&["repaired 1 event", "--force"]);
+    outbox.run(&["verify", "--repair", "--force"]).expect(0);
+    outbox.assert_exactly([3, 9, 6, 9, 6, 4, 5]);
+}
+
+#[test]
+fn marking_other_rows_leaves_an_unsent_row_its_commit_timestamp() {
+    let statement = "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)";
+    let mut outbox = with_commit_times()
+        .set("mark.sent.statement", statement)
+        .set("mark.unsent.condition", "sent_at IS NULL");
+    outbox
+        .scene
+        .sql("alter table outbox add sent_at timestamptz");
+    let mut outbox = with_gap(outbox, "delete");
+    overlap(&mut outbox, "null");
+    outbox.run(&["recover"]).expect(0);
+    outbox.assert_exactly([3, 6, 9]);
+}
+
+#[test]
 fn one_transaction_agreeing_versions_or_commit_timestamps_show_the_last_event() {
     let mut outbox = with_gap(Outbox::new("order"), "compact");
     outbox
@@ -115,7 +151,7 @@ fn a_delete_that_was_rolled_back_does_not_change_the_last_event() {
 }
 
 #[test]
-fn the_commit_timestamp_of_an_update_stops_a_recovery_or_causes_a_warning() {
+fn the_commit_timestamp_of_an_update_stops_a_recovery() {
     for policy in ["compact", "delete"] {
         let mut outbox = with_gap(with_commit_times(), policy);
         outbox.scene.sql(&event(6, "null"));
@@ -124,16 +160,14 @@ fn the_commit_timestamp_of_an_update_stops_a_recovery_or_causes_a_warning() {
         // The crash resets the statistics.
         outbox.scene.postgres.restart(Shutdown::Immediate);
         outbox.scene.reconnect();
-        match policy {
-            "compact" => outbox.run(&["recover"]).expect(3).says(&UNKNOWN_ORDER),
-            _ => (outbox.run(&["recover"]).expect(0)).says(&["not guaranteed", "updated"]),
-        };
+        outbox.run(&["recover"]).expect(3).says(&UNKNOWN_ORDER);
     }
 }
 
 #[test]
 fn a_topic_that_the_recovery_would_create_with_compaction_counts_as_compacted() {
     let mut outbox = Outbox::new("order")
+        .set("outbox.sequence.column", "seq")
         .set("topic.creation.default.partitions", "1")
         .set("topic.creation.default.replication.factor", "1");
     outbox.start().stop();

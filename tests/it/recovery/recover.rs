@@ -623,7 +623,7 @@ fn an_offset_without_a_horizon_needs_the_command() {
 }
 
 #[test]
-fn without_versions_commit_timestamps_give_the_order_or_a_warning_says_that_nothing_does() {
+fn without_versions_commit_timestamps_give_the_order_or_the_recovery_needs_force() {
     for tracked in ["on", "off"] {
         let postgres = Postgres::private(&[("track_commit_timestamp", tracked)]);
         let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
@@ -636,8 +636,15 @@ fn without_versions_commit_timestamps_give_the_order_or_a_warning_says_that_noth
             .unwrap();
         outbox.scene.sql(&unversioned(3));
         late.batch_execute("commit").unwrap();
-        let log = recover_and_stream(&mut outbox, "slot_missing", 9);
-        assert_eq!(log.contains("not guaranteed"), tracked == "off", "{log}");
+        if tracked == "on" {
+            let log = recover_and_stream(&mut outbox, "slot_missing", 9);
+            assert!(!log.contains("not guaranteed"), "{log}");
+        } else {
+            outbox.spawn().expect_exit(3, &["--force"]);
+            let forced = outbox.run(&["recover", "--force"]).expect(0);
+            forced.says(&["not guaranteed"]);
+            outbox.deliver(9..=9);
+        }
         outbox.assert_exactly(if tracked == "on" {
             [1, 3, 6, 9]
         } else {
@@ -790,7 +797,7 @@ fn a_table_keeps_its_horizon_while_it_is_not_published() {
 }
 
 #[test]
-fn a_key_in_two_tables_is_recovered_with_a_warning() {
+fn a_key_in_two_tables_needs_force_without_commit_timestamps() {
     let mut outbox = Outbox::new("recover").set("table.include.list", "public.outbox.*");
     outbox
         .scene
@@ -799,10 +806,11 @@ fn a_key_in_two_tables_is_recovered_with_a_warning() {
     outbox.scene.drop_slot();
     outbox.insert([3]);
     outbox.scene.sql(&insert("outbox2", [6]));
+    outbox.run(&["recover"]).expect(3).says(&["--force"]);
     outbox
-        .run(&["recover"])
+        .run(&["recover", "--force"])
         .expect(0)
-        .says(&["published 2 rows", "several outbox tables"]);
+        .says(&["published 2 rows", "not guaranteed"]);
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! The kit's column `seq` orders a recovery, and `init` and `check` warn if nothing does.
+//! The kit's column `seq` orders a recovery if the file names it, and `init` and `check` warn if nothing does.
 
 use super::known_limits::initialized;
 use crate::commands::init::init;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::{Kafka, Postgres, Scene, scene, wait};
 
-const WARNING: &str = "a recovery can reorder the events of a key";
+const WARNING: &str = "stops if a key has missing events of several transactions";
 
 fn unversioned(n: i64) -> String {
     format!(
@@ -17,11 +17,12 @@ fn unversioned(n: i64) -> String {
 #[test]
 fn a_transaction_that_began_first_and_inserted_last_is_recovered_last() {
     let server = || Postgres::private(&[]);
-    for mut outbox in [
+    for outbox in [
         initialized(server(), Kafka::shared()).set("verify.interval.ms", "0"),
         Outbox::on("sequence", server(), "outbox.sql"),
         Outbox::on("sequence", server(), "outbox_partitioned.sql"),
     ] {
+        let mut outbox = outbox.set("outbox.sequence.column", "seq");
         outbox.deliver(3..=3);
         wait::until("the slot is dropped", wait::SOON, || {
             let sql = "select pg_drop_replication_slot(slot_name) from pg_replication_slots";
@@ -66,14 +67,18 @@ fn init_and_check_warn_until_a_remedy_is_applied() {
     outbox.scene.sql("alter table outbox drop version");
     let advice = warning(&outbox);
     assert!(advice.contains("no version column"), "{advice}");
-    (outbox.scene).sql(&advice[advice.find("CREATE SEQUENCE").unwrap()..]);
-    assert_eq!(warning(&outbox), "", "the pasted statements add a sequence");
+    outbox
+        .scene
+        .sql("alter table outbox add seq bigserial; alter table outbox alter seq drop not null");
+    assert!(warning(&outbox).contains("outbox.sequence.column=seq"));
+    outbox = outbox.set("outbox.sequence.column", "seq");
+    assert_eq!(warning(&outbox), "", "the named sequence orders the rows");
     outbox
         .scene
         .sql("alter table outbox alter seq drop default");
     (outbox.scene).sql("insert into outbox (aggregatetype, aggregateid, type) values (1, 1, 1)");
     assert!(warning(&outbox).contains("has NULL in its sequence column"));
-    outbox.scene.sql("alter table outbox drop seq");
+    outbox.connector = outbox.connector.without("outbox.sequence.column");
     (outbox.scene).sql("alter system set track_commit_timestamp = on");
     (outbox.scene.postgres).restart(crate::support::postgres::Shutdown::Fast);
     assert_eq!(warning(&outbox), "", "commit timestamps order the rows");

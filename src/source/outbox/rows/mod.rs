@@ -39,28 +39,18 @@ pub(crate) use columns::RowColumns;
 pub(crate) use key_numbers::KeyNumbers;
 use place::Tid;
 pub(crate) use place::{BlockRange, RowPlace};
-use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, RENEWED, TIED, Tids, UNVERSIONED};
+use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, TIED, Tids};
 pub(crate) use query::{Condition, UNKNOWN_COMMAND};
 pub(crate) use summary::TableSummary;
 pub(crate) use survey::{TableSurvey, counted_changes, counted_deletes, estimated_bytes};
 pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity, VersionSample};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.
-const ORDER_DOUBTS: [(&str, &str); 4] = [
-    (
-        UNVERSIONED,
-        "they have no distinct versions and no commit timestamps; fill the version column, which \
-         outbox.version.column can name, or enable track_commit_timestamp",
-    ),
+const ORDER_DOUBTS: [(&str, &str); 2] = [
     (
         TIED,
         "one statement has inserted several events of a key without distinct versions; set \
          outbox.version.column or outbox.sequence.column",
-    ),
-    (
-        RENEWED,
-        "rows seem to have been updated, which gives them the commit timestamp of the update; set \
-         outbox.version.column",
     ),
     (
         CONTRADICTED,
@@ -265,30 +255,58 @@ impl OutboxReader {
     }
 
     /// Starts reading the `wanted` rows of `selections`, each key's in the order of its events. Rows that are
-    /// also `deferred` follow all others. `keys` must have the wanted rows of each table whose key or routing
+    /// also `deferred` follow all others, with the last set that has them. Commit timestamps do not order the
+    /// tables with the OIDs `updated_tables`. `keys` must have the wanted rows of each table whose key or routing
     /// column is computed.
     pub(crate) fn select_in_order(
         &mut self,
         selections: &[Selection],
         mut wanted: HashSet<RowId>,
-        mut deferred: HashSet<RowId>,
+        deferred: &[HashSet<RowId>],
+        updated_tables: &HashSet<u32>,
         keys: &KeyNumbers,
     ) {
-        deferred.retain(|id| wanted.remove(id));
+        let mut passes = deferred.to_vec();
+        for rows in passes.iter_mut().rev() {
+            rows.retain(|id| wanted.remove(id));
+        }
+        passes.insert(0, wanted);
         let mut statements = Vec::new();
         let mut rows_of = Vec::new();
-        for rows in [wanted, deferred].map(Arc::new) {
+        for rows in passes.into_iter().map(Arc::new) {
             for one in selections.iter().filter(|_| !rows.is_empty()) {
                 let is_computed = one.table.columns.computes_key_or_route();
                 let key = is_computed.then(|| self.key_number(&one.table, &rows, keys));
-                let sql =
-                    query::select_in_order(&self.narrow(one, &rows), self.has_commit_times, key);
+                let has_commit_times =
+                    self.has_commit_times && !updated_tables.contains(&one.table.oid());
+                let sql = query::select_in_order(&self.narrow(one, &rows), has_commit_times, key);
                 statements.push((Arc::clone(&one.table), sql));
                 rows_of.push(Arc::clone(&rows));
             }
         }
         self.queue(statements);
         self.wanted = rows_of;
+    }
+
+    /// Reads the selected rows to their end, without a warning about their order.
+    pub(crate) async fn preview(
+        &mut self,
+        mut visit: impl FnMut(&RowDetails<'_>),
+    ) -> Result<(), Failure> {
+        let doubts = std::mem::take(&mut self.unreported_doubts);
+        while self.ask().await? {
+            match self.next_row()? {
+                Some(RowEvent::Row(_, details)) => visit(&details),
+                Some(RowEvent::Relation(_)) => {}
+                None => {
+                    // Other tasks keep sessions alive, and must not starve.
+                    tokio::task::yield_now().await;
+                    self.fill().await?;
+                }
+            }
+        }
+        self.unreported_doubts = doubts;
+        Ok(())
     }
 
     /// A selection of only these rows of `selection`, if they are few. Otherwise `selection` itself.

@@ -7,7 +7,7 @@ use super::columns::INTEGERS;
 use super::place::{BlockRange, Tid};
 use super::table::ComparedTable;
 use crate::common::xid::FullXid;
-use crate::postgres::{epoch_seconds, identifier, literal};
+use crate::postgres::{identifier, literal};
 
 /// The columns that a query for outbox rows returns after the published ones, in this order.
 #[derive(Clone, Copy)]
@@ -22,8 +22,7 @@ pub(super) enum Extra {
     Sequence,
     /// The row does not meet `mark.unsent.condition`.
     Sent,
-    /// Why the row's place in its key's order is a guess: [`UNVERSIONED`], [`CONTRADICTED`], [`TIED`] or
-    /// [`RENEWED`].
+    /// Why the row's place in its key's order is a guess: [`CONTRADICTED`] or [`TIED`].
     Doubt,
 }
 
@@ -60,15 +59,10 @@ impl Extra {
     }
 }
 
-/// The key has neither distinct versions nor commit timestamps.
-pub(super) const UNVERSIONED: &str = "u";
 /// Other columns contradict the key's versions.
 pub(super) const CONTRADICTED: &str = "c";
 /// Only the physical position orders the row and another of its key.
 pub(super) const TIED: &str = "t";
-
-/// An earlier insert has a later transaction id and commit timestamp, as after an update.
-pub(super) const RENEWED: &str = "r";
 
 /// Stands for the `cmin` of a row with an `xmax`. A delete overwrites `cmin`, even if it is rolled back.
 pub(crate) const UNKNOWN_COMMAND: u32 = u32::MAX;
@@ -329,24 +323,30 @@ pub(super) fn select_in_order(
         None => [&table.columns.route, &table.columns.key]
             .map(|column| format!("{}::text", column_or_null(column, "text"))),
     };
+    let extras = Extra::OF_ONE_ROW.map(|extra| match extra {
+        Extra::Version => as_number(table, table.columns.version.as_deref()),
+        Extra::Sequence => as_number(table, table.columns.sequence.as_deref()),
+        _ => extra.sql(table, has_commit_times),
+    });
     let rows = format!(
-        "SELECT {}, {route}, {key}, row_number() OVER (ORDER BY {fallback}), {} FROM {}",
-        all_columns(table, has_commit_times),
-        sequence_number(table),
+        "SELECT {}{}, {route}, {key}, row_number() OVER (ORDER BY {fallback}) FROM {}",
+        published_columns(table),
+        extras.join(", "),
         selected(selection),
     );
     ordered_by_version(&rows, table)
 }
 
-/// A number that sorts as the sequence column does, which may be of any sortable type.
-fn sequence_number(table: &ComparedTable) -> String {
-    let sequence = column_or_null(&table.columns.sequence, "bigint");
-    let name = table.columns.sequence.as_deref();
-    let column = name.and_then(|name| table.state.column(name));
-    if column.is_none_or(|column| INTEGERS.contains(&column.type_oid)) {
-        return sequence;
+/// A number that sorts as the column `name` does, which may be of any sortable type.
+fn as_number(table: &ComparedTable, name: Option<&str>) -> String {
+    let Some(column) = name.and_then(|name| table.state.column(name)) else {
+        return "NULL::bigint".to_owned();
+    };
+    let value = identifier(&column.name);
+    if INTEGERS.contains(&column.type_oid) {
+        return value;
     }
-    format!("CASE WHEN {sequence} IS NOT NULL THEN rank() OVER (ORDER BY {sequence}) END")
+    format!("CASE WHEN {value} IS NOT NULL THEN dense_rank() OVER (ORDER BY {value}) END")
 }
 
 /// The SQL after `FROM` for the selected rows: the table and a `WHERE` clause.
@@ -374,12 +374,18 @@ fn any_of(conditions: impl Iterator<Item = String>) -> String {
 
 /// A select list of the published columns and all [`Extra`] columns except [`Extra::Doubt`].
 fn all_columns(table: &ComparedTable, has_commit_times: bool) -> String {
-    let published = table
+    let extras = Extra::OF_ONE_ROW.map(|extra| extra.sql(table, has_commit_times));
+    format!("{}{}", published_columns(table), extras.join(", "))
+}
+
+/// The published columns, each followed by a comma.
+fn published_columns(table: &ComparedTable) -> String {
+    let columns: Vec<String> = table
         .published
         .iter()
-        .map(|name| format!("{}, ", identifier(name)));
-    let extras = Extra::OF_ONE_ROW.map(|extra| extra.sql(table, has_commit_times));
-    format!("{}{}", published.collect::<String>(), extras.join(", "))
+        .map(|name| identifier(name) + ", ")
+        .collect();
+    columns.concat()
 }
 
 /// Where all versions of a key are set and distinct, a row waits for the lower versions of its key.
@@ -391,33 +397,29 @@ fn all_columns(table: &ComparedTable, has_commit_times: bool) -> String {
 /// A later statement of the same transaction, or a later id in a table without any time, only raises a doubt.
 fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
     const EXTRAS: &str = "table_oid, tid, xid, cid, inserted, committed, version, seq, sent";
+    const TRANSACTION: &str = "committed, CASE WHEN committed IS NULL THEN age(xid) END";
     const BY_XID: &str = "min(age(xid)) OVER up_to_version < age(xid)";
     const BY_TIME: &str = "max(inserted) OVER up_to_version > inserted";
     const BY_COMMIT: &str = "max(committed) OVER up_to_version > committed";
-    let drawn = format!("coalesce(seq_number, {})", epoch_seconds("inserted"));
     let published = table.published.iter().enumerate();
     let aliases = published.clone().map(|(index, _)| format!("c{index}, "));
     let named = published.map(|(index, name)| format!("c{index} AS {}, ", identifier(name)));
     let is_guessed = table.columns.version_is_guessed;
     format!(
         "SELECT {}{EXTRAS}, CASE WHEN doubted AND NOT unversioned THEN '{CONTRADICTED}' \
-         WHEN unversioned AND committed IS NULL AND siblings > 1 THEN '{UNVERSIONED}' \
-         WHEN unversioned AND renewed THEN '{RENEWED}' \
          WHEN unversioned AND tied THEN '{TIED}' END FROM (\
-         SELECT *, bool_or(ambiguous) OVER of_key AS unversioned, count(*) OVER of_key AS siblings, \
+         SELECT *, bool_or(ambiguous) OVER of_key AS unversioned, \
          bool_or(contradicted AND ({is_guessed} OR refuted)) OVER of_key AS overruled, \
          bool_or(contradicted OR suspect) OVER of_key AS doubted, \
          max(place) OVER (of_key ORDER BY version) AS after_lower_versions FROM (\
          SELECT *, version IS NULL OR count(*) OVER (PARTITION BY route, key, version) > 1 AS ambiguous, \
-         count(*) OVER (PARTITION BY route, key, committed, seq, cid::text, inserted) > 1 \
-         OR cid::text = '{UNKNOWN_COMMAND}' AND count(*) OVER (PARTITION BY route, key, committed, seq) > 1 AS tied, \
-         max({drawn}) OVER (PARTITION BY route, key ORDER BY committed, {drawn}) > {drawn} \
-         AND max({drawn}) OVER (PARTITION BY route, key ORDER BY age(xid) DESC, {drawn}) > {drawn} AS renewed, \
+         count(*) OVER (PARTITION BY route, key, {TRANSACTION}, seq, cid::text, inserted) > 1 \
+         OR cid::text = '{UNKNOWN_COMMAND}' AND count(*) OVER (PARTITION BY route, key, {TRANSACTION}, seq) > 1 AS tied, \
          coalesce({BY_COMMIT}, {BY_TIME} AND {BY_XID}, false) AS contradicted, \
          {BY_COMMIT} AND {BY_TIME} AS refuted, \
          committed IS NULL AND inserted IS NULL AND {BY_XID} OR max(cid::text::bigint) \
          OVER (PARTITION BY route, key, age(xid) ORDER BY version) > cid::text::bigint AS suspect \
-         FROM ({rows}) r ({}{EXTRAS}, route, key, place, seq_number) \
+         FROM ({rows}) r ({}{EXTRAS}, route, key, place) \
          WINDOW up_to_version AS (PARTITION BY route, key ORDER BY version)) r \
          WINDOW of_key AS (PARTITION BY route, key)) r \
          ORDER BY CASE WHEN r.unversioned OR r.overruled THEN r.place ELSE r.after_lower_versions END, r.version",

@@ -112,7 +112,7 @@ impl TableRules {
         !self.may_have_changed(row) && row.time_us.is_none_or(agrees)
     }
 
-    fn may_have_changed(&self, row: &Order) -> bool {
+    pub(super) fn may_have_changed(&self, row: &Order) -> bool {
         self.activity.has_updates || row.is_sent || Some(row.xid) <= self.activity.replaced_by
     }
 

@@ -5,7 +5,7 @@
 //! A row is therefore left out only on proof. A hint only chooses between publishing and stopping.
 //!
 //! A recovery needs `--force` for a row that could overwrite any producer's newer record on a compacted topic, or
-//! whose compacted key has several rows to publish and no known last event. It also needs it for a row that
+//! whose key has several rows to publish in an unknown order. It also needs it for a row that
 //! `snapshot.mode=no_data` may have skipped, that has the id and key of a record with another value, or that has
 //! the id of a discarded dead letter which Kafka has deleted.
 
@@ -29,7 +29,7 @@ use crate::common::xid::XidTime;
 use crate::offset::{Checkpoint, RowScope};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
 pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
-pub(super) use order::{LastEvents, Precedence};
+pub(super) use order::{LastEvents, Precedence, is_known_to_follow};
 pub(super) use topic::{LastRecord, Partition, Topic};
 
 #[derive(Debug, Default)]
@@ -44,6 +44,8 @@ pub(super) struct Rules {
     /// The operator has passed `--force`, so a recovery does not stop at rows that could duplicate
     /// or overwrite an event, but publishes them.
     pub(super) force: bool,
+    /// A repair publishes the rows of a key whose order is unknown, unless their topic is compacted.
+    pub(super) repairs_in_any_order: bool,
     pub(super) reads_from_start: bool,
     /// No restore or failover has given the ids of delivered events to other rows.
     pub(super) ids_are_stable: bool,

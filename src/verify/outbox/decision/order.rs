@@ -1,5 +1,8 @@
 //! Which of two rows of a key is the later event, and which of a key's rows a compacted topic must keep.
 //!
+//! [`is_known_to_follow`] decides whether two rows may be published in a given order. The last event of a compacted
+//! key stays for good, so it needs the stricter evidence that follows.
+//!
 //! Commit timestamps, the statements of one transaction and samples prove an order. A sequence does not,
 //! since it is drawn before the commit. Nor do versions, which start again when an aggregate is recreated,
 //! and may be those of the payload's schema. Versions that agree with the order of the inserts choose among
@@ -18,7 +21,7 @@ use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};
 
 use super::{Evidence, Rules, TableRules};
-use crate::source::{RowId, UNKNOWN_COMMAND};
+use crate::source::{RowColumns, RowId, UNKNOWN_COMMAND};
 use crate::verify::outbox::rows::{Order, Row, TableRow, compare};
 use crate::verify::outbox::state::{AbsenceReason, RowDecision};
 
@@ -93,6 +96,77 @@ impl Precedence {
     }
 }
 
+/// Whether `row` may be published as the next event of its key after `previous`: both are of one transaction, or
+/// commit timestamps, versions or a sequence column that the user has named show that it is the later one.
+/// `columns` are those of the table of `row`.
+pub(crate) fn is_known_to_follow(
+    row: &TableRow,
+    previous: &TableRow,
+    tables: &[TableRules],
+    columns: &RowColumns,
+    rules: &Rules,
+) -> bool {
+    let known = Precedence::of(tables, row, previous).known();
+    if row.table != previous.table {
+        return known.is_gt();
+    }
+    let table = &tables[row.table];
+    let (row, previous) = (&row.order, &previous.order);
+    if is_one_transaction(row, previous, table, rules) {
+        return true;
+    }
+    if known.is_ne() {
+        return known.is_gt();
+    }
+    (columns.sequence_is_named && compare(row.sequence, previous.sequence).is_gt())
+        || follows_by_version(row, previous, table, columns)
+}
+
+/// An update, a rewrite or a dump gives one id to the rows of many transactions, but leaves them their times.
+fn is_one_transaction(row: &Order, other: &Order, table: &TableRules, rules: &Rules) -> bool {
+    let is_same_commit =
+        row.xid == other.xid || (row.commit_us.is_some() && row.commit_us == other.commit_us);
+    if !is_same_commit {
+        return false;
+    }
+    if table.has_original_xid(row) && table.has_original_xid(other) {
+        return true;
+    }
+    if row.time_us.is_some() {
+        return row.time_us == other.time_us;
+    }
+    let may_be_restored = rules.is_recovery && !rules.ids_are_stable;
+    !(may_be_restored || table.may_have_changed(row) || table.may_have_changed(other))
+}
+
+/// A higher version is the later event, unless all that orders the inserts says otherwise, as when an aggregate
+/// was recreated.
+fn follows_by_version(
+    row: &Order,
+    previous: &Order,
+    table: &TableRules,
+    columns: &RowColumns,
+) -> bool {
+    let (Some(version), Some(previous_version)) = (row.version, previous.version) else {
+        return false;
+    };
+    let by_sequence = compare(row.sequence, previous.sequence);
+    let by_xid = if table.may_have_changed(row) || table.may_have_changed(previous) {
+        Equal
+    } else {
+        row.xid.cmp(&previous.xid)
+    };
+    let inserts = [by_sequence, compare(row.time_us, previous.time_us), by_xid];
+    let is_contradicted =
+        inserts.contains(&Ordering::Less) && !inserts.contains(&Ordering::Greater);
+    // A transaction can get its time and its id first, and the aggregate's lock second.
+    let has_waited_for_lock = !columns.version_is_guessed
+        && by_sequence.is_eq()
+        && previous_version > 1
+        && version.checked_sub(previous_version) == Some(1);
+    version > previous_version && (!is_contradicted || has_waited_for_lock)
+}
+
 /// Combines two orderings, in which `Equal` means unknown. Returns `Equal` if they contradict each
 /// other.
 pub(super) fn agreed(one: Ordering, other: Ordering) -> Ordering {
@@ -129,6 +203,19 @@ struct Candidate {
 }
 
 impl Evidence {
+    /// Adjusts `decision` for a row of a key whose rows to publish are in an unknown order. A recovery then needs
+    /// `--force`, and so does a repair, which otherwise leaves the row out.
+    pub(crate) fn with_unknown_order(decision: RowDecision, rules: &Rules) -> RowDecision {
+        if rules.is_recovery && !rules.force {
+            return RowDecision::needing_force(AbsenceReason::UnknownOrder);
+        }
+        RowDecision {
+            is_unordered: true,
+            is_superseded: !(rules.is_recovery || rules.repairs_in_any_order),
+            ..decision
+        }
+    }
+
     /// Whether the order in which rows are published can decide what a topic keeps.
     pub(crate) fn has_compacted_topic(&self) -> bool {
         self.topics.iter().any(|topic| topic.keeps_last_record())

@@ -15,7 +15,8 @@ const KEYS: i64 = 100;
 
 /// What replaces the page's `sent_at` column, its unsent condition and its assignment.
 fn cut_over_and_roll_back(column: &str, unsent: &str, sent: &str) {
-    let mut scene = Scene::bare("polled", Postgres::private(&[]), Kafka::shared());
+    let postgres = Postgres::private(&[("track_commit_timestamp", "on")]);
+    let mut scene = Scene::bare("polled", postgres, Kafka::shared());
     let page = read(PAGE);
     let table = page.split("```").nth(1).unwrap().trim_start_matches("sql");
     scene.sql("create type state as enum ('PENDING', 'SENT')");

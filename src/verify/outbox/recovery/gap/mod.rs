@@ -263,6 +263,21 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
                  event of their keys.",
         );
     }
+    if report
+        .needing_force
+        .contains_key(&AbsenceReason::UnknownOrder)
+    {
+        failure = failure.detail(
+            "A forced recovery publishes rows of an unknown order in the order of their inserts. With track_commit_timestamp = on in Postgres, \
+             the events of a later gap have a known order, unless their rows are updated.",
+        );
+    }
+    if let Some(column) = &report.unnamed_sequence {
+        failure = failure.detail(format!(
+            "If each transaction locks its aggregate before it inserts the event, set \
+             outbox.sequence.column={column} instead, and start again."
+        ));
+    }
     Err(failure
         .step(NextStep::forced_recovery(
             "Publish them anyway",
