@@ -248,6 +248,8 @@ log_codes! {
     SnapshotRepeated = "snapshot_repeated", "routing.md#snapshots";
     /// A snapshot does not fit into one Kafka transaction.
     SnapshotCommittedInParts = "snapshot_committed_in_parts", "exactly-once.md#remaining-duplicates";
+    /// Postgres cannot sort an outbox, so its snapshot is not in order.
+    SnapshotUnsorted = "snapshot_unsorted", "guarantees.md#order-of-outbox-events";
     /// A table was rewritten, altered or dropped during a snapshot.
     SnapshotTableChanged = "snapshot_table_changed", "change-events-records.md#the-initial-snapshot";
     /// An incremental snapshot has failed, so rows may be missing from Kafka.

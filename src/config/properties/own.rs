@@ -155,7 +155,8 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Text,
             "",
             "Column that increases with each insert, and orders a recovery without versions and commit \
-             timestamps. Text sorts by its collation. By default, an integer id.",
+             timestamps, except on a compacted topic. Set it only if each transaction locks its aggregate \
+             before it inserts the event. Text sorts by its collation.",
         ),
         works(
             "outbox.time.column",
