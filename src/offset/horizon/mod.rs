@@ -33,8 +33,8 @@ pub(crate) use log_history::LogHistory;
 pub(crate) use outbox_loss::{OutboxLoss, OutboxLossKind};
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
-    ChangeCounts, MissingEvents, NewestRow, RowChecksum, TableBaseline, UnverifiedPeriod,
-    VerifiedPosition, VerifiedRouting,
+    ChangeCounts, MissingEvents, NewestRow, ROWS_DELETED, RowChecksum, TableBaseline,
+    UnverifiedPeriod, VerifiedPosition, VerifiedRouting,
 };
 pub(crate) use xid_ranges::XidRanges;
 
@@ -45,6 +45,9 @@ const HISTORY_MS: i64 = 24 * 3_600_000;
 /// How long the offset remembers that a table may have had rows before it was added to the
 /// publication, if nobody recovers those rows.
 const LATE_TABLE_MS: i64 = 7 * HISTORY_MS;
+
+/// How long the offset remembers that rows have vanished, unless that happens again.
+const VANISHED_MS: i64 = 30 * HISTORY_MS;
 
 /// The most samples of the oldest open transaction in the stored offset. Falling back to an older
 /// sample only makes a recovery read more rows.
@@ -162,6 +165,9 @@ pub(crate) struct Horizon {
     pub(crate) verified: Option<VerifiedPosition>,
     /// How many delivered events background verification has yet to compare, if they were counted.
     pub(crate) uncompared: Option<u64>,
+    /// When background verification last found that rows were deleted before it could compare them. Such an
+    /// application does not delete its oldest rows first, so a witness proves nothing about a gap.
+    pub(crate) vanished_ms: Option<i64>,
     pub(crate) open_cause: Option<OutboxLoss>,
     /// The OIDs of the catalog rows that published tables late, if an operator has accepted their losses. A start
     /// would report those tables again until the slot's `catalog_xmin` has passed them.
@@ -213,6 +219,15 @@ impl Horizon {
             .copied()
     }
 
+    /// When background verification last lacked the row of a delivered event, also in its first run.
+    pub(crate) fn last_vanished_ms(&self) -> Option<i64> {
+        let listed = self
+            .verified
+            .as_ref()
+            .and_then(VerifiedPosition::rows_deleted_ms);
+        self.vanished_ms.max(listed)
+    }
+
     /// The remembered delivered events of an outbox table, oldest first.
     pub(crate) fn witnesses_of(&self, table: &str) -> &[Witness] {
         self.witnesses.get(table).map_or(&[], Vec::as_slice)
@@ -256,6 +271,8 @@ impl Horizon {
         thin(&mut self.samples, SAMPLES_KEPT, |sample| sample.time_ms);
         let oldest = sample.time_ms.saturating_sub(LATE_TABLE_MS);
         self.late.retain(|late| late.noticed_ms > oldest);
+        self.vanished_ms
+            .take_if(|ms| sample.time_ms.saturating_sub(*ms) > VANISHED_MS);
     }
 
     fn add_witness(&mut self, table: String, witness: Witness) {

@@ -178,6 +178,14 @@ impl HorizonTracker {
         if let Some(compared) = compared {
             state.delivered.remove(compared);
         }
+        // A first run also lacks the oldest rows of the snapshot if a cleanup has run since, so its finding counts
+        // only while the position lists it.
+        if let (Some(before), Some(after)) = (&state.horizon.verified, &position)
+            && before.has_run()
+            && after.rows_deleted_ms() > before.rows_deleted_ms()
+        {
+            state.horizon.vanished_ms = after.rows_deleted_ms();
+        }
         match (&state.horizon.verified, &position) {
             (before, after) if before == after => {}
             (Some(before), Some(after)) if after.only_advances(before) => state.advanced = true,
@@ -245,20 +253,49 @@ impl HorizonTracker {
     }
 
     /// Encodes the only part of the history that an unfinished snapshot keeps: the possible loss that awaits a
-    /// comparison.
+    /// comparison, and that rows have vanished.
     pub(crate) fn encode_for_snapshot(&self) -> Option<String> {
+        let state = self.0.lock();
         let horizon = Horizon {
-            open_cause: Some(self.0.lock().horizon.open_cause.clone()?),
+            open_cause: state.horizon.open_cause.clone(),
+            vanished_ms: state.horizon.vanished_ms,
             ..Horizon::default()
         };
-        Some(horizon.encode())
+        (horizon != Horizon::default()).then(|| horizon.encode())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::at_second;
+    use super::super::{ROWS_DELETED, UnverifiedPeriod};
     use super::*;
+
+    #[test]
+    fn vanished_rows_outlast_the_position_for_a_month_unless_only_the_first_run_lacked_them() {
+        for (runs, is_remembered) in [(1, false), (2, true)] {
+            let tracker = HorizonTracker::default();
+            let mut position = VerifiedPosition::default();
+            tracker.begin_verifying(position.clone());
+            position.members = vec![1];
+            for second in 1..=runs {
+                let period = UnverifiedPeriod {
+                    until_ms: at_second(second).0.time_ms,
+                    ..UnverifiedPeriod::default()
+                };
+                position.add_unverified(ROWS_DELETED, period);
+                tracker.set_verified(Some(position.clone()), None, || true);
+            }
+            assert!(tracker.current().1.last_vanished_ms().is_some());
+            tracker.update(|horizon| horizon.verified = None);
+            for (day, expected) in [(29, is_remembered), (31, false)] {
+                let sample = at_second(day * 86_400).0;
+                tracker.add_sample(sample);
+                let stored = Horizon::decode(&tracker.encode_for_offset(sample.lsn).unwrap());
+                assert_eq!(stored.unwrap().last_vanished_ms().is_some(), expected);
+            }
+        }
+    }
 
     #[test]
     fn a_sample_or_witness_is_stored_only_with_an_offset_that_has_reached_it() {

@@ -19,6 +19,9 @@ const NEWEST_ROWS_KEPT: usize = 6;
 /// How long a period that could not be verified stays listed.
 const UNVERIFIED_MS: i64 = super::HISTORY_MS;
 
+/// The reason in [`VerifiedPosition::unverified`] for delivered events whose rows a run has not found.
+pub(crate) const ROWS_DELETED: &str = "rows_deleted";
+
 /// How far background verification has compared outbox rows with Kafka, and what it has found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct VerifiedPosition {
@@ -207,6 +210,11 @@ impl VerifiedPosition {
 
     pub(crate) fn has_run(&self) -> bool {
         !self.members.is_empty()
+    }
+
+    /// When a run last lacked the row of a delivered event, as long as that period is listed.
+    pub(super) fn rows_deleted_ms(&self) -> Option<i64> {
+        Some(self.unverified.get(ROWS_DELETED)?.until_ms)
     }
 
     pub(crate) fn missing_events(&self) -> u64 {

@@ -75,6 +75,8 @@ struct StoredHorizon {
     #[serde(skip_serializing_if = "Option::is_none")]
     uncompared: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    vanished: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     open_cause: Option<StoredLoss>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     dismissed_late: Vec<u32>,
@@ -227,6 +229,7 @@ impl Horizon {
             ends: encode_ends(&self.checkpoints),
             verified: self.verified.as_ref().map(StoredPosition::encode),
             uncompared: self.uncompared,
+            vanished: self.vanished_ms,
             dismissed_late: self.dismissed_late.clone(),
             open_cause: self.open_cause.as_ref().map(StoredLoss::encode),
             routing: self.routing,
@@ -275,6 +278,7 @@ impl Horizon {
             checkpoints: at.decode_checkpoints(&stored.checkpoints, &stored.ends),
             verified: stored.verified.map(StoredPosition::decode),
             uncompared: stored.uncompared,
+            vanished_ms: stored.vanished,
             dismissed_late: stored.dismissed_late,
             open_cause: stored.open_cause.map(StoredLoss::decode),
             routing: stored.routing,
@@ -313,6 +317,7 @@ mod tests {
                 ..VerifiedPosition::default()
             }),
             uncompared: Some(3),
+            vanished_ms: Some(12),
             dismissed_late: vec![11],
             routing: Some(StoredRouting {
                 properties: 1,

@@ -1,9 +1,9 @@
 //! Why rows are not verified, besides the reasons of `walpost verify`. The labels are stored in the offset.
 
+pub(super) use crate::offset::ROWS_DELETED;
 use crate::offset::VerifiedPosition;
 use crate::verify::outbox::AbsenceReason;
 
-pub(super) const ROWS_DELETED: &str = "rows_deleted";
 pub(super) const NOT_FOUND_AGAIN: &str = "not_found_again";
 pub(super) const LOGICAL_MESSAGES: &str = "logical_messages";
 pub(super) const TOPIC_UNREADABLE: &str = "topic_unreadable";
