@@ -11,7 +11,8 @@ use crate::common::diagnostic::{Diagnostic, Step};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ExistingRowsLoss {
-    /// The slot had no offset, or only one of another host, which may be a copy of this server.
+    /// The slot had no offset, or only one of another host, which may be a copy of this server. An outbox
+    /// that asks for a snapshot raises this only if its slot cannot be decoded.
     NoOffset,
     /// As `NoOffset`, for a file that hides values. Only the offset knew which tables had lost a rule.
     UnknownRules,

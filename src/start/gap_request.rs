@@ -28,8 +28,10 @@ pub(crate) struct SlotStart {
 /// What a start without a recovery could still read from the slot.
 #[derive(Debug, Clone)]
 pub(crate) enum SlotContent {
-    /// The slot is lost, or does not continue from the offset.
+    /// The slot is lost, or Postgres cannot decode its next changes.
     Nothing,
+    /// The changes after the gap, because the slot does not continue from the offset.
+    AfterGap(SlotStart),
     /// The changes before the first one from a time without the publication.
     UntilGap(SlotStart),
     /// All changes, except for rows that were written before their table was added to the publication.
@@ -62,6 +64,12 @@ pub(crate) struct GapRequest {
 }
 
 impl GapRequest {
+    /// The last time that the stored offset knows of.
+    pub(crate) fn offset_ms(&self) -> Option<i64> {
+        let sampled_ms = self.horizon.samples.last().map(|sample| sample.time_ms);
+        sampled_ms.max(self.offset_time_ms)
+    }
+
     /// The step that repeats this recovery with `--force`.
     pub(crate) fn forced(&self) -> NextStep {
         NextStep::ForceRecovery {

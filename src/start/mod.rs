@@ -8,6 +8,7 @@
 //! Steps 2 and 3 do no I/O, and `plan_tests` enumerates their inputs. A new rule belongs there, and any query for
 //! it in step 1 or in `publish/startup/probes`.
 
+mod clones;
 mod decision;
 mod existing_rows;
 mod facts;
@@ -19,6 +20,7 @@ mod position;
 mod probes;
 mod publication;
 mod recovery;
+mod rows_before_slot;
 mod rules;
 pub(crate) mod slot_owner;
 mod takeover;
@@ -32,4 +34,5 @@ pub(crate) use plan::{NoPlan, Plan, Request, SlotAction, Start, plan};
 pub(crate) use position::wal_evidence_to_keep;
 pub(crate) use probes::{Answers, FoundLateTables, Probe};
 pub(crate) use recovery::{RecoverOptions, Recovery, RecoveryCause};
+pub(crate) use rows_before_slot::{RowsBeforeSlot, slot_without_offset};
 pub(crate) use rules::decide;

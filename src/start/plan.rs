@@ -3,6 +3,7 @@
 use super::decision::{Decision, Policy, SlotFate};
 use super::existing_rows::loss_if_rows_exist;
 use super::probes::{Answers, Probe};
+use super::rows_before_slot::{self, RowsBeforeSlot, slot_without_offset};
 use super::{RecoverOptions, Recovery, StartupFacts};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -73,6 +74,8 @@ pub(crate) enum SlotAction {
     },
     /// Keeps it, and streams from this LSN after the snapshot. The rows in between are duplicated, but none is lost.
     StreamFrom(Lsn),
+    /// As `StreamFrom`, but the snapshot leaves out the rows that the slot has.
+    Supplement(Lsn),
     /// Keeps it, and takes the snapshot and its LSN from a temporary slot.
     AddTemporary,
     /// As `AddTemporary`, but first publishes the slot's changes from this LSN on.
@@ -129,11 +132,19 @@ pub(crate) fn plan(
     answers: &Answers,
 ) -> Result<Plan, NoPlan> {
     let policy = &request.policy;
-    let decision = facts.decide(policy);
+    let mut decision = facts.decide(policy);
+    let mut supplement = None;
+    let mut accounts_for_rows = false;
+    if let Some(confirmed) = slot_without_offset(facts, request.connector, policy) {
+        let rows = answers.rows_before_slot(confirmed)?;
+        accounts_for_rows = rows != RowsBeforeSlot::Undecodable;
+        decision = rows_before_slot::decide(rows, confirmed, request.connector).unwrap_or(decision);
+        supplement = Some(confirmed);
+    }
     let recovery = Recovery::plan(facts, request, &decision, answers)?;
 
     // A dry run of a recovery reports only the rows to publish.
-    let needs_loss = !request.is_dry_run || recovery.is_none();
+    let needs_loss = !accounts_for_rows && (!request.is_dry_run || recovery.is_none());
     // Without a period, `walpost recover` compares all rows that no offset covers.
     let compares_all = request.command.is_some_and(|it| it.since_ms.is_none());
     let existing_rows_loss = match loss_if_rows_exist(facts, request.connector, &decision) {
@@ -148,6 +159,10 @@ pub(crate) fn plan(
         Some(recovery) => Start::Recover(Box::new(recovery)),
         None => Start::Decided(decision),
     };
+    let slot = match (SlotAction::of(&start, request.connector), supplement) {
+        (SlotAction::StreamFrom(_), Some(confirmed)) => SlotAction::Supplement(confirmed),
+        (action, _) => action,
+    };
     Ok(Plan {
         raises_gap_loss,
         // An unfinished snapshot is repeated whatever has become of its slot.
@@ -155,7 +170,7 @@ pub(crate) fn plan(
             .filter(|_| !facts.has_unfinished_snapshot())
             .map(|gap| gap.code()),
         existing_rows_loss,
-        slot: SlotAction::of(&start, request.connector),
+        slot,
         start,
     })
 }

@@ -280,8 +280,7 @@ impl Past {
         ))
         .then_some(slot);
 
-        let mut reader = connector.clone();
-        reader.recovery.host_checksum = 1;
+        let reader = connector.clone();
         let mut writer = reader.clone();
         match self.writer {
             Writer::Itself => {}
@@ -386,6 +385,10 @@ impl Case<'_> {
                 Probe::Restore { .. } => answers.was_restored = Some(false),
                 Probe::LateTables => answers.late_tables = Some(Box::new(self.late_tables())),
                 Probe::Rows => answers.has_rows = Some(true),
+                Probe::RowsBeforeSlot { .. } => {
+                    answers.rows_before_slot = Some(RowsBeforeSlot::MaybePublished);
+                }
+                Probe::Divergence { .. } => answers.diverged_by_ms = Some(i64::MAX),
             }
         }
     }
@@ -554,7 +557,9 @@ fn a_slot_is_replaced_or_passed_over_only_if_it_cannot_deliver() {
                     || incident == Incident::PublicationDropped
                     || (is_outbox && case.request.policy.over_existing_slot)
             }
-            SlotAction::StreamFrom(_) => is_outbox && takes_snapshot(plan),
+            SlotAction::StreamFrom(_) | SlotAction::Supplement(_) => {
+                is_outbox && takes_snapshot(plan)
+            }
             SlotAction::CatchUp(_) => !is_outbox && takes_snapshot(plan),
             SlotAction::Leave | SlotAction::Advance(_) => !is_recovery && !takes_snapshot(plan),
         }
@@ -573,6 +578,40 @@ fn a_standby_waits_without_a_probe() {
                 && !plan.raises_gap_loss
         },
     );
+}
+
+#[test]
+fn an_automatic_recovery_stops_on_a_server_that_may_be_a_clone() {
+    let mut connector = connector(&[("offset.gap.strategy", "recover")]);
+    let host = connector.recovery.host_checksum;
+    // The offset's newest time is 0.
+    for (incident, has_other_host, diverged_by_ms, recovers) in [
+        (Incident::Restored, false, 1, true),
+        (Incident::Restored, false, -1, false),
+        (Incident::Restored, true, 1, false),
+        (Incident::SlotDropped, false, -1, true),
+        (Incident::SlotDropped, true, 1, false),
+        (Incident::TimelineForked, true, 1, true),
+        (Incident::TimelineForked, false, -1, false),
+    ] {
+        let past = Past {
+            history: History::WithoutEvidence,
+            writer: Writer::Itself,
+            incident,
+        };
+        connector.recovery.host_checksum = host;
+        let facts = past.facts(&connector);
+        connector.recovery.host_checksum = host ^ u32::from(has_other_host);
+        let answers = Answers {
+            was_restored: Some(false),
+            diverged_by_ms: Some(diverged_by_ms),
+            ..Answers::default()
+        };
+        let automatic = plan(&facts, &Request::dry_run(&connector, None), &answers);
+        assert_eq!(automatic.is_ok(), recovers, "{past:?}: {automatic:?}");
+        let command = Request::dry_run(&connector, Some(RecoverOptions::default()));
+        assert!(plan(&facts, &command, &answers).is_ok(), "{past:?}");
+    }
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! The costly queries that run only if the plan depends on them, and their results.
 //! `publish/startup/probes` runs them.
 
+use super::RowsBeforeSlot;
 use super::plan::NoPlan;
+use crate::common::lsn::Lsn;
 use crate::offset::Horizon;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,6 +14,10 @@ pub(crate) enum Probe {
     LateTables,
     /// Whether the connector's tables may have rows.
     Rows,
+    /// Whether the outbox has rows that the slot lacks from its `confirmed` LSN on, and whether Kafka may have them.
+    RowsBeforeSlot { confirmed: Lsn },
+    /// A time by which the server was writing WAL of its own.
+    Divergence { was_promoted: bool },
 }
 
 /// The results of the probes, each `None` until it is checked. Reading such a result asks for its probe.
@@ -20,6 +26,8 @@ pub(crate) struct Answers {
     pub(crate) was_restored: Option<bool>,
     pub(crate) late_tables: Option<Box<FoundLateTables>>,
     pub(crate) has_rows: Option<bool>,
+    pub(crate) rows_before_slot: Option<RowsBeforeSlot>,
+    pub(crate) diverged_by_ms: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -44,5 +52,18 @@ impl Answers {
 
     pub(super) fn has_rows(&self) -> Result<bool, NoPlan> {
         self.has_rows.ok_or(NoPlan::Needs(Probe::Rows))
+    }
+
+    pub(super) fn rows_before_slot(&self, confirmed: Lsn) -> Result<RowsBeforeSlot, NoPlan> {
+        if !self.has_rows()? {
+            return Ok(RowsBeforeSlot::None);
+        }
+        self.rows_before_slot
+            .ok_or(NoPlan::Needs(Probe::RowsBeforeSlot { confirmed }))
+    }
+
+    pub(super) fn diverged_by_ms(&self, was_promoted: bool) -> Result<i64, NoPlan> {
+        self.diverged_by_ms
+            .ok_or(NoPlan::Needs(Probe::Divergence { was_promoted }))
     }
 }

@@ -1,15 +1,16 @@
 //! Decides whether a start begins with a recovery, and of which kind. No I/O.
 
+use super::clones::reject_clone;
 use super::decision::{Decision, SlotFate};
 use super::plan::{NoPlan, Request};
 use super::probes::Answers;
-use super::{GapRequest, SlotContent, SlotStart, StartupFacts, WalHistory};
+use super::{GapRequest, SlotContent, SlotStart, StartupFacts, WalHistory, rows_before_slot};
 use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::common::lsn::ResumePoint;
+use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Gap, Horizon, Mode, NextStep, Partial, RecoveryMark};
+use crate::offset::{Gap, Horizon, Mode, NextStep, Partial, RecoveryMark, RowScope};
 
 /// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -60,7 +61,7 @@ pub(crate) struct Recovery {
     pub(crate) slot: SlotFate,
     /// The slot that the offset has named so far, if it remains without a reader.
     pub(crate) previous_slot: Option<String>,
-    /// Where streaming resumes after the recovery if the slot is intact. With `None`, it starts at
+    /// Where streaming resumes after the recovery if the slot delivers its own events. With `None`, it starts at
     /// the position of the recovery's snapshot.
     pub(crate) resume: Option<(ResumePoint, Option<Partial>)>,
     mark: Option<RecoveryMark>,
@@ -79,16 +80,22 @@ impl Recovery {
     ) -> Result<Option<Self>, NoPlan> {
         let mut recovery = Self::choose(facts, request, decision, answers)?;
         if let Some(recovery) = &mut recovery {
-            recovery.request.if_rows_are_gone = recovery.step_if_rows_are_gone();
+            recovery.request.if_rows_are_gone = recovery.step_if_rows_are_gone(decision);
             recovery.request.is_automatic = request.command.is_none();
+            if request.command.is_none() && recovery.mark.is_some() && facts.offset().is_some() {
+                reject_clone(recovery, facts, request.connector, answers)?;
+            }
         }
         Ok(recovery)
     }
 
-    /// A slot can have the only copy of an event, so `--force` is advised only if it has nothing to deliver.
-    fn step_if_rows_are_gone(&self) -> NextStep {
+    /// `--force` gives up the gap's deleted rows, so it is advised only if no other step leads to a stream.
+    fn step_if_rows_are_gone(&self, decision: &Decision) -> NextStep {
         if let Some(slot) = &self.previous_slot {
             return NextStep::UseSlot(slot.clone());
+        }
+        if rows_before_slot::is_gap(decision) {
+            return self.request.forced();
         }
         let SlotFate::Keep(confirmed) = self.slot else {
             return self.request.forced();
@@ -97,7 +104,7 @@ impl Recovery {
             (_, SlotContent::Intact(_)) | (RecoveryCause::NoOffset, _) => NextStep::DeliverSlot,
             (_, SlotContent::UntilGap(_)) => NextStep::DeliverUntilGap,
             (RecoveryCause::PublicationMissing, SlotContent::Nothing) => self.request.forced(),
-            (_, SlotContent::Nothing) => NextStep::SetOffset(confirmed),
+            (_, SlotContent::Nothing | SlotContent::AfterGap(_)) => NextStep::SetOffset(confirmed),
         }
     }
 
@@ -117,8 +124,12 @@ impl Recovery {
             verify()?;
         }
         let snapshots_anyway = policy.snapshot == SnapshotMode::Always && policy.starting;
-        let is_automatic =
-            connector.recovery.recovers_gaps && !snapshots_anyway && facts.offset().is_some();
+        let lacks_offset = rows_before_slot::is_gap(decision);
+        let is_automatic = if lacks_offset {
+            rows_before_slot::recovers_automatically(connector)
+        } else {
+            connector.recovery.recovers_gaps && !snapshots_anyway && facts.offset().is_some()
+        };
         if command.is_none() && !(is_automatic && verify().is_ok()) {
             return Ok(None);
         }
@@ -152,9 +163,12 @@ impl Recovery {
                 let at = stored.as_ref().and_then(|stored| stored.position);
                 recovery.reason = gap.explain(&policy.slot, facts.server.wal_position, at);
                 recovery.set_gap(&gap, facts);
+                // An interrupted recovery without an offset has stored the first LSN in its place.
+                let is_repeated =
+                    facts.offset() == Some(Lsn::MIN) && facts.horizon.recovering.is_some();
                 let limit = match gap {
                     Gap::Foreign { .. } => "moves to another cluster, database or slot",
-                    _ if facts.horizon.samples.is_empty() => {
+                    _ if facts.horizon.samples.is_empty() && !is_repeated => {
                         "accepts an offset that does not record the delivered rows"
                     }
                     _ => return Ok(Some(recovery)),
@@ -198,7 +212,17 @@ impl Recovery {
                 };
                 Ok(Some(recovery))
             }
-            (None, None) => Ok(Some(recovery)),
+            (None, None) => {
+                recovery.request.slot = recovery.slot_after_gap(facts);
+                if lacks_offset {
+                    recovery.mark = Some(RecoveryMark::default());
+                    // The file asks for every row, so none counts as older than the connector.
+                    if connector.has_unfiltered_snapshot() && recovery.request.since_ms.is_none() {
+                        recovery.request.horizon.scope = RowScope::All;
+                    }
+                }
+                Ok(Some(recovery))
+            }
         }
     }
 
@@ -256,8 +280,10 @@ impl Recovery {
             }
             Gap::Foreign { .. } => (RecoveryCause::OtherCluster, WalHistory::OtherCluster),
         };
-        // A start stops at once while an interrupted recovery is unfinished.
-        if matches!(gap, Gap::NoPublication) && facts.horizon.recovering.is_none() {
+        if !matches!(gap, Gap::NoPublication) {
+            self.request.slot = self.slot_after_gap(facts);
+        } else if facts.horizon.recovering.is_none() {
+            // A start stops at once while an interrupted recovery is unfinished.
             self.request.slot =
                 slot_start(facts).map_or(SlotContent::Nothing, SlotContent::UntilGap);
         }
@@ -270,6 +296,21 @@ impl Recovery {
         }
         self.request.offset_is_newest = mark.slot_lost || !matches!(gap, Gap::SlotAhead(_));
         self.mark = Some(mark);
+    }
+
+    fn slot_after_gap(&self, facts: &StartupFacts) -> SlotContent {
+        let SlotFate::Keep(confirmed) = self.slot else {
+            return SlotContent::Nothing;
+        };
+        let offset = match self.request.history {
+            // The commits before the fork are delivered.
+            WalHistory::Forked(fork) => confirmed.max(fork),
+            _ => confirmed,
+        };
+        SlotContent::AfterGap(SlotStart {
+            offset,
+            tables: facts.stored_tables(),
+        })
     }
 
     /// Adds to the recovery the tables that may have had rows before they were added to the

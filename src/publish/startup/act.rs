@@ -9,6 +9,7 @@ use tracing::info;
 
 use super::close_gap::PendingRecovery;
 use super::open_stream::{StreamOrigin, read_slot};
+use super::snapshot::TableView;
 use super::table_wait::{self, deleted_rows};
 use super::{Prepared, catch_up, slot_creation, slot_replay, snapshot, source_time};
 use crate::common::diagnostic::Diagnostic;
@@ -105,7 +106,11 @@ pub(super) async fn set_up(
             Next::Snapshot(PendingSnapshot::set_up(context, ready, plan.slot).await?)
         }
         Start::Decided(Decision::SnapshotAgain { slot, reason }) => {
-            log_repeated_snapshot(context, reason, slot, plan.gap);
+            if matches!(plan.slot, SlotAction::Supplement(_)) {
+                info!("{reason}");
+            } else {
+                log_repeated_snapshot(context, reason, slot, plan.gap);
+            }
             Next::Snapshot(PendingSnapshot::set_up(context, ready, plan.slot).await?)
         }
         Start::Decided(Decision::Adopt { at }) => {
@@ -115,6 +120,8 @@ pub(super) async fn set_up(
                 "no stored offset: streaming from the slot's confirmed LSN; rows older than the \
                  slot are not published"
             );
+            // Without an offset, the next start could take the slot for a gap, also if the database is idle.
+            ready.store.write_requests().add();
             Next::Stream(use_existing_slot(context, ready, at, None, false).await?)
         }
         Start::Decided(Decision::Resume { at, partial, .. }) => {
@@ -243,10 +250,12 @@ async fn use_new_slot(
 }
 
 fn reset_horizon(context: &Context, scope: RowScope) {
+    let earlier = context.observers.horizon.current().1;
     let horizon = Horizon {
         scope,
         // A snapshot lacks the rows that were deleted.
-        open_cause: context.observers.horizon.current().1.open_cause,
+        open_cause: earlier.open_cause,
+        vanished_ms: earlier.vanished_ms,
         ..Horizon::default()
     };
     context.observers.horizon.reset(horizon, None);
@@ -317,7 +326,8 @@ impl PendingSnapshot {
         // that an operator prepared.
         ready.pipeline.begin_snapshot().await?;
         let time_us = source_time::advance_to_server(ready).await?;
-        let (exported, at) = if let SlotAction::StreamFrom(at) = action {
+        let (exported, at) = if let SlotAction::StreamFrom(at) | SlotAction::Supplement(at) = action
+        {
             (None, ResumePoint::slot_start(at))
         } else {
             let created =
@@ -357,12 +367,16 @@ impl PendingSnapshot {
         {
             return Ok(ControlFlow::Break(None));
         }
-        let exported = self.exported.as_deref();
+        let view = match (&self.exported, self.action) {
+            (Some(name), _) => TableView::Exported(name),
+            (None, SlotAction::Supplement(_)) => TableView::WithoutSlotRows,
+            (None, _) => TableView::Current,
+        };
         let stored = snapshot::take(
             context,
             learned,
             ready,
-            exported,
+            view,
             at,
             self.time_us,
             &self.withheld,

@@ -291,7 +291,7 @@ impl<'c> Claim<'c> {
         Ok(true)
     }
 
-    async fn lock_or_wait(&mut self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn lock_or_wait(&mut self, session: &Session) -> Result<(), Failure> {
         let slot = &self.wait.context.connector.slot.name;
         self.lock = SetupLock::try_acquire(session, slot).await?;
         if self.lock.is_none() {

@@ -11,7 +11,8 @@
 //!
 //! The old offset gets a mark that preserves the gap's cause, which the new slot would hide. An existing slot is
 //! dropped only if it is invalidated, because Patroni would recreate it. Otherwise a temporary slot provides the
-//! snapshot, and the stream skips to its LSN.
+//! snapshot. The stream then delivers the slot's own events after the recovered rows, or skips to the snapshot's LSN
+//! if the rows stand for all of them (`GapSearch`).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -100,7 +101,7 @@ impl PendingRecovery {
         ready: &mut Prepared,
     ) -> Result<AfterRows, Failure> {
         let Self {
-            recovery,
+            mut recovery,
             created,
             exporter,
             permit,
@@ -115,13 +116,18 @@ impl PendingRecovery {
             let _progress = comparison.log_progress();
             let mut search = GapSearch::new(&mut comparison);
             search.keep_published_tables();
+            search.snapshot_lsn = Some(consistent_point.lsn());
             let (report, witnesses) = search.find_gap(&recovery.request).await?;
-            Ok((comparison, report, witnesses))
+            let slot_from = search.slot_from;
+            Ok((comparison, report, witnesses, slot_from))
         };
-        let (comparison, report, witnesses) = match comparing.await {
+        let (comparison, report, witnesses, slot_from) = match comparing.await {
             Ok(compared) => compared,
             Err(failure) => return Err(undo(ready, &recovery, failure).await),
         };
+        if let Some(from) = slot_from {
+            recovery.resume = Some((ResumePoint::slot_start(from), None));
+        }
         let (at, partial) = recovery.resume.unwrap_or((consistent_point, None));
         if let (SlotFate::Keep(from), None) = (recovery.slot, recovery.resume) {
             slot_replay::before_jump(ready, from, at.lsn()).await;
@@ -131,6 +137,10 @@ impl PendingRecovery {
             .observers
             .horizon
             .replace_keeping_new_samples(horizon);
+        if recovery.request.history != WalHistory::Same {
+            // The rows of lost commits would look deleted to background verification.
+            context.observers.horizon.stop_counting_events();
+        }
         if recovery.request.force {
             // The operator accepts the loss of what the recovery cannot publish.
             context.observers.causes.dismiss();
@@ -223,18 +233,12 @@ impl Recovery {
     }
 
     fn result(&self, report: ComparisonReport, tables: Vec<TableSummary>) -> Recovered {
-        let sampled_ms = self
-            .request
-            .horizon
-            .samples
-            .last()
-            .map(|sample| sample.time_ms);
         Recovered {
             cause: self.cause,
             report,
             slot: self.slot,
             previous_slot: self.previous_slot.clone(),
-            offset_ms: sampled_ms.max(self.request.offset_time_ms),
+            offset_ms: self.request.offset_ms(),
             tables,
             may_lack_rows: false,
         }
@@ -269,11 +273,13 @@ impl Recovery {
         horizon
             .held
             .retain(|table, _| late.iter().all(|late| late.table != *table));
-        match self.resume {
-            Some(_) => horizon
+        if self.resume.is_none() || self.request.history != WalHistory::Same {
+            horizon.recovered.clear();
+        }
+        if self.resume.is_some() {
+            horizon
                 .recovered
-                .extend(late.into_iter().map(|late| (late.table, end.as_u64()))),
-            None => horizon.recovered.clear(),
+                .extend(late.into_iter().map(|late| (late.table, end.as_u64())));
         }
         horizon.recovered.dedup();
         if let Some(position) = &mut horizon.verified
@@ -282,15 +288,8 @@ impl Recovery {
             position.move_to_other_cluster();
         }
         if self.request.history != WalHistory::Same {
-            let moved = |(table, witness)| {
-                (
-                    table,
-                    vec![Witness {
-                        lsn: end,
-                        ..witness
-                    }],
-                )
-            };
+            let lsn = self.resume.map_or(end, |(at, _)| at.lsn());
+            let moved = |(table, witness)| (table, vec![Witness { lsn, ..witness }]);
             horizon.witnesses = witnesses.into_iter().map(moved).collect();
             horizon.samples.clear();
             horizon.held.clear();

@@ -39,7 +39,7 @@ use crate::records::route_table;
 use crate::source::tables::Review;
 use crate::source::{Catalog, CatalogListing, Foreign, Replication, SetupLock, unmatched_entries};
 use crate::start::slot_owner::OwnerWarning;
-use crate::start::{Plan, StartupFacts};
+use crate::start::{Plan, StartupFacts, slot_without_offset};
 use crate::verify::outbox::horizon::HorizonSampler;
 use claim::Claim;
 use wait::{Opened, combine_failures};
@@ -62,6 +62,14 @@ pub(super) async fn start<'c>(
     let (facts, plan) = loop {
         let slot = claim.acquire(learned, &opened.session).await?;
         let facts = decide::gather(context, learned, &mut opened, &mut claim, slot).await?;
+        // Another instance's first records would look like a gap, because its offset has not been read.
+        let policy = decide::policy(context, learned);
+        if claim.lock.is_none()
+            && slot_without_offset(&facts, &context.connector, &policy).is_some()
+        {
+            claim.lock_or_wait(&opened.session).await?;
+            continue;
+        }
         let plan = decide::plan(context, learned, &opened.session, &facts).await?;
         if claim.allows(&plan, &facts, &opened.session).await? {
             break (facts, plan);

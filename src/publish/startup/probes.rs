@@ -1,7 +1,8 @@
-//! Runs the costly queries that the plan of a start asks for. All but one serve a recovery.
+//! Runs the costly queries that the plan of a start asks for. Most serve a recovery.
 
 use std::sync::Arc;
 
+use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::config::SourceConnector;
 use crate::offset::HorizonTracker;
@@ -10,9 +11,9 @@ use crate::source::{Catalog, Server, may_have_rows};
 use crate::start::{
     Answers, FoundLateTables, NoPlan, Plan, Probe, Request, Start, StartupFacts, plan,
 };
-use crate::verify::outbox::Comparison;
 use crate::verify::outbox::horizon::{LateTables, postpone_recovery};
 use crate::verify::outbox::recovery::lacks_transactions;
+use crate::verify::outbox::{Comparison, find_rows_before_slot};
 
 /// Creates a search for tables that were newly added to the publication, for commands that run
 /// outside the connector. It works on a copy of the stored offset's state.
@@ -51,8 +52,35 @@ async fn run_probe(
             }));
         }
         Probe::Rows => answers.has_rows = Some(Box::pin(may_have_rows(session, connector)).await?),
+        Probe::RowsBeforeSlot { confirmed } => {
+            let found = Box::pin(find_rows_before_slot(session, connector, confirmed)).await;
+            answers.rows_before_slot = Some(found.map_err(offer_streaming)?);
+        }
+        Probe::Divergence { was_promoted } => {
+            let server = Server::new(session);
+            answers.diverged_by_ms = Some(if was_promoted {
+                server.promoted_by_ms(facts.server.timeline).await?
+            } else {
+                server.start_ms().await?
+            });
+        }
     }
     Ok(())
+}
+
+/// Streaming needs no access to the rows.
+fn offer_streaming(failure: Failure) -> Failure {
+    if failure.class() != Class::Config {
+        return failure;
+    }
+    let step = Step::temporary_setting(
+        "Only if Kafka needs none of the rows from before the slot, omit them instead",
+        "snapshot.existing.slot",
+        "stream",
+    );
+    failure
+        .within("look for rows that the slot lacks")
+        .step(step.manual())
 }
 
 /// Plans the start, and runs the probes that the plan asks for. `late_tables` must have been initialized

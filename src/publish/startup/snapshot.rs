@@ -29,9 +29,20 @@ use crate::source::row::{Details, Event};
 use crate::source::{
     ChangeSnapshot, ChangedTables, OutboxReader, SnapshotProgress, SnapshotReader, is_change_table,
 };
+use crate::verify::outbox::leave_out_slot_rows;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Which rows a snapshot sees.
+#[derive(Clone, Copy)]
+pub(super) enum TableView<'a> {
+    /// Those of the snapshot with this name, which a new slot has exported.
+    Exported(&'a str),
+    Current,
+    /// The current rows, except those whose inserts the slot has.
+    WithoutSlotRows,
+}
 
 /// Produces every existing row, waits for Kafka's acknowledgements and stores the slot's consistent
 /// point, from which the stream continues without a gap. Returns `None` on a shutdown request; the
@@ -44,14 +55,27 @@ pub(super) async fn take(
     context: &Context,
     learned: &mut Learned,
     ready: &mut Prepared,
-    snapshot_name: Option<&str>,
+    view: TableView<'_>,
     at: ResumePoint,
     time_us: Option<i64>,
     withheld: &[u32],
 ) -> Result<Option<Stored>, Failure> {
     let connector = &effective_connector(context, ready).await?;
     report_state(context);
+    let snapshot_name = match view {
+        TableView::Exported(name) => Some(name),
+        TableView::Current | TableView::WithoutSlotRows => None,
+    };
     let mut rows = SnapshotReader::start_with(&ready.session, connector, snapshot_name, at).await?;
+    if matches!(view, TableView::WithoutSlotRows) {
+        Box::pin(leave_out_slot_rows(
+            &ready.session,
+            connector,
+            &mut rows,
+            at.lsn(),
+        ))
+        .await?;
+    }
     rows.leave_out(&detached_partitions(&ready.store));
     let lost = Box::pin(tables_with_lost_rules(ready)).await?;
     forget_tables(&ready.store, &lost);

@@ -21,6 +21,7 @@
 
 mod absent;
 mod background;
+mod before_slot;
 mod bounded;
 mod computed;
 mod decision;
@@ -65,6 +66,7 @@ pub(crate) use background::{
     FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest, begin_with_snapshot,
     begin_with_stream, explain_unverified, requirements,
 };
+pub(crate) use before_slot::{find_rows_before_slot, leave_out_slot_rows};
 pub(crate) use computed::{sample_routing_values, sample_versions};
 use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
@@ -161,8 +163,17 @@ impl Comparison {
         connector: &SourceConnector,
         exported: Option<(&str, ResumePoint)>,
     ) -> Result<Self, Failure> {
+        Self::open_with_header(session, connector, exported, id_header(connector)?).await
+    }
+
+    /// As [`Comparison::open`], for records that have their event id in `header`.
+    async fn open_with_header(
+        session: &Session,
+        connector: &SourceConnector,
+        exported: Option<(&str, ResumePoint)>,
+        header: String,
+    ) -> Result<Self, Failure> {
         let connector = Arc::new(connector.at(session.host()));
-        let header = id_header(&connector)?;
         let tables = outbox_tables(session, &connector).await?;
         check_tables(&connector, &tables)?;
         let at = exported.map_or(ResumePoint::slot_start(Lsn::MIN), |(_, at)| at);

@@ -10,7 +10,8 @@ use super::horizon::ServerReading;
 use super::rows::{Routed, Row, SlotItem};
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
-use crate::postgres::is_missing_publication;
+use crate::config::SourceConnector;
+use crate::postgres::{Session, is_missing_publication};
 use crate::records::route_table;
 use crate::source::{Server, UndeliveredChanges};
 use crate::start::SlotStart;
@@ -45,7 +46,7 @@ impl PendingRows {
 }
 
 impl SlotEvents {
-    fn add(&mut self, routed: &Routed, letter_key: u64) {
+    pub(super) fn add(&mut self, routed: &Routed, letter_key: u64) {
         match routed {
             Routed::Record(record) => {
                 let fingerprints = record.fingerprints();
@@ -61,6 +62,11 @@ impl SlotEvents {
     fn append(&mut self, transaction: &mut Self) {
         self.hashes.append(&mut transaction.hashes);
         self.count += std::mem::take(&mut transaction.count);
+    }
+
+    /// Call this after the last event was added.
+    pub(super) fn sort(&mut self) {
+        self.hashes.sort_unstable();
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -114,35 +120,42 @@ impl Comparison {
         start: &SlotStart,
         events: &mut SlotEvents,
     ) -> Result<(), Failure> {
-        let mut changes = self.open_slot(start).await?;
+        let mut changes = open_slot(&self.router.session, &self.connector, start).await?;
+        let mut topics = Vec::new();
         let mut transaction = SlotEvents::default();
-        let reading = self.router.route_slot(&mut changes, |item| match item {
-            SlotItem::Event(routed, letter_key) => transaction.add(&routed, letter_key),
-            // No row matches a logical message.
-            SlotItem::Message => transaction.count += 1,
-            SlotItem::Commit => events.append(&mut transaction),
-        });
+        let reading = self
+            .router
+            .route_slot(&mut changes, &mut topics, |item| match item {
+                SlotItem::Event(routed, letter_key, _) => transaction.add(&routed, letter_key),
+                // No row matches a logical message.
+                SlotItem::Message => transaction.count += 1,
+                SlotItem::Commit(_) => events.append(&mut transaction),
+            });
         let result = reading.await;
-        events.hashes.sort_unstable();
+        events.sort();
         changes.close().await?;
         result.map_err(|failure| failure.within("read the events in the slot"))
     }
+}
 
-    async fn open_slot(&self, start: &SlotStart) -> Result<UndeliveredChanges, Failure> {
-        let session = &self.router.session;
-        let publication = &self.connector.publication.name;
-        let reading = ServerReading::take(session, publication, session.version().await?).await?;
-        // An asynchronous commit is visible before the slot can send it.
-        Server::new(session).request_wal_flush(reading.lsn).await?;
-        let tables = start.tables.clone();
-        UndeliveredChanges::open(
-            session,
-            &self.connector,
-            route_table,
-            tables,
-            start.offset,
-            reading.lsn,
-        )
-        .await
-    }
+/// Opens the idle slot, to read it up to the server's current position.
+pub(super) async fn open_slot(
+    session: &Session,
+    connector: &SourceConnector,
+    start: &SlotStart,
+) -> Result<UndeliveredChanges, Failure> {
+    let publication = &connector.publication.name;
+    let reading = ServerReading::take(session, publication, session.version().await?).await?;
+    // An asynchronous commit is visible before the slot can send it.
+    Server::new(session).request_wal_flush(reading.lsn).await?;
+    let tables = start.tables.clone();
+    UndeliveredChanges::open(
+        session,
+        connector,
+        route_table,
+        tables,
+        start.offset,
+        reading.lsn,
+    )
+    .await
 }

@@ -13,6 +13,7 @@ use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::letters::letter_key;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
+use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::{FastMap, Record, wall_clock_ms};
 use crate::common::xid::FullXid;
 use crate::config::SourceConnector;
@@ -71,10 +72,16 @@ pub(crate) struct RoutedRecord {
 /// What a comparison needs of an event in the slot.
 pub(super) enum SlotItem {
     /// An inserted row's record, and its letter key.
-    Event(Routed, u64),
+    Event(Routed, u64, EventOrigin),
     Message,
-    /// The items before it are complete.
-    Commit,
+    /// The items before it are complete, and end at this LSN.
+    Commit(Lsn),
+}
+
+/// The OID of a streamed event's table, and its transaction.
+pub(super) struct EventOrigin {
+    pub(super) table: u32,
+    pub(super) commit: Option<CommitInfo>,
 }
 
 /// The column values and system columns that show when an outbox row was written.
@@ -321,10 +328,12 @@ impl RowRouter {
         Ok(())
     }
 
-    /// Passes each inserted row, logical message and commit of `changes` to `visit`.
+    /// Passes each inserted row, logical message and commit of `changes` to `visit`. Also after a failure,
+    /// `topics` has those of the rows that were passed.
     pub(super) async fn route_slot(
         &mut self,
         changes: &mut UndeliveredChanges,
+        topics: &mut Vec<String>,
         mut visit: impl FnMut(SlotItem),
     ) -> Result<(), Failure> {
         // Only that key matches a row with a poison event.
@@ -346,12 +355,19 @@ impl RowRouter {
                     self.progress.fetch_add(1, Relaxed);
                     let item = Item::Change(change);
                     let letter = records.letter_key(&item, change.relation);
+                    let origin = EventOrigin {
+                        table: change.relation.oid,
+                        commit: change.commit,
+                    };
                     records
-                        .route(&item, |routed, _| visit(SlotItem::Event(routed, letter)))
+                        .route(&item, |routed, _| {
+                            visit(SlotItem::Event(routed, letter, origin))
+                        })
                         .await?;
+                    topics.extend_from_slice(&records.digester.topic_names[topics.len()..]);
                 }
                 Some(Event::Message(_)) => visit(SlotItem::Message),
-                Some(Event::Commit(_) | Event::Idle(_)) => visit(SlotItem::Commit),
+                Some(Event::Commit(end) | Event::Idle(end)) => visit(SlotItem::Commit(end.lsn())),
                 Some(_) => {}
                 None => changes.fill().await?,
             }

@@ -235,9 +235,7 @@ fn the_slot_and_publication_of_debezium_are_taken_over() {
         "{written}"
     );
     scene.sql(&INSERT.replace("{type}", &scene.name));
-    // Without Debezium's offset, nothing shows that its snapshot had finished.
-    let mut walpost = start(&scene).allowing_codes(&["existing_rows_unverified"]);
-    walpost.wait_code("existing_rows_unverified");
+    let walpost = start(&scene);
     assert_eq!(expect_event(&scene, walpost), None);
     for replaces in [&["--slot", &slot][..], &["--slot", "new", "--no-marker"]] {
         let arguments = [&["--force"], replaces].concat();

@@ -122,9 +122,10 @@ fn a_position_can_be_shown_set_and_reset() {
     assert_eq!(stored(&scene), None, "a tombstone");
     // And on from the slot.
     scene.event("k", 2);
-    let mut walpost = scene.start().allowing_codes(&["existing_rows_unverified"]);
-    walpost.wait_code("existing_rows_unverified");
-    scene.tail("order").at_least(2);
+    scene.spawn().expect_exit(3, &["walpost recover"]);
+    command(&scene, &["recover"]).expect(0);
+    let _walpost = scene.start();
+    scene.tail("order").exactly(2);
 }
 
 /// Damage is a stop, never a first start.

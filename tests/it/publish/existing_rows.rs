@@ -48,18 +48,14 @@ fn paste(walpost: &mut Walpost, option: &str) -> Finished {
 #[test]
 fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
     let mut outbox = Outbox::new("doubt");
-    outbox.scene.create_slot();
-    assert!(!outbox.run(&["check"]).warnings().contains("no offset"));
-    outbox.scene.drop_slot();
     outbox.insert(1..=3);
     kill_in_snapshot(&outbox.worker, &outbox.connector);
-    outbox.run(&["offsets", "reset"]).expect(0);
-    outbox
-        .run(&["check"])
+    let never = outbox.connector.clone().set("snapshot.mode", "no_data");
+    run_files(&["check"], &outbox.worker, &[&never])
         .expect(0)
-        .warns(&["the slot had no offset"]);
+        .warns(&["has abandoned a snapshot"]);
 
-    let mut walpost = start(&outbox.worker, &outbox.connector);
+    let mut walpost = start(&outbox.worker, &never);
     walpost.wait_code("existing_rows_unverified");
     stop(&mut outbox.scene, walpost);
     outbox.connector = outbox.connector.named("renamed");
@@ -81,9 +77,8 @@ fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
     let mut walpost = start(&outbox.worker, &outbox.connector);
     assert!(!has_doubt(&mut walpost));
 
-    outbox.insert([4]);
     stop(&mut outbox.scene, walpost);
-    outbox.run(&["offsets", "reset"]).expect(0);
+    outbox.lose(4..=4);
     let mut walpost = start(&outbox.worker, &outbox.connector);
     assert!(has_doubt(&mut walpost));
     let path = "/connectors/renamed/missing-events/repair";

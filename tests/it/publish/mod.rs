@@ -13,6 +13,7 @@ mod outage;
 pub(crate) mod restart;
 mod slot_guard;
 mod slot_owner;
+mod slot_without_offset;
 mod snapshot;
 mod snapshot_order;
 mod standby;

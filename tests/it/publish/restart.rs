@@ -314,10 +314,11 @@ fn a_lost_offset_is_made_good_by_the_slot() {
         scene.event("k", n);
     }
     std::fs::remove_file(&file).unwrap();
-    let mut walpost = walpost
-        .again()
-        .allowing_codes(&["existing_rows_unverified"]);
-    walpost.wait_code("existing_rows_unverified");
+    walpost.again().expect_exit(
+        3,
+        &["has no stored offset", "snapshot.existing.slot=stream"],
+    );
+    let mut walpost = Walpost::start(&worker, &[&scene.connector().on_existing_slot()]);
     walpost.wait_ready();
     let said = walpost.log().matches("no stored offset").count();
     assert_eq!(said, 1, "{}", walpost.log());

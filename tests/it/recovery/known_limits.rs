@@ -228,6 +228,9 @@ fn kafka_loses_acknowledged_records() {
     outbox.scene.postgres.start();
     walpost.wait_code("offset_lost");
     walpost.wait_ready();
+    outbox.scene.reconnect();
+    outbox.catch_up();
+    outbox.assert_exactly(1..=7);
     let status = run(&["status", &format!("127.0.0.1:{}", walpost.port())]);
     let status = status.says(&["offset was lost", "snapshot.mode=always"]);
     assert_ne!(status.code, Some(0));
@@ -238,7 +241,7 @@ fn kafka_loses_acknowledged_records() {
 
     outbox = outbox.set("snapshot.mode", "always");
     let mut walpost = outbox.start();
-    outbox.assert_exactly(1..=7);
+    outbox.assert_exactly((1..=7).chain(1..=7));
     assert!(!walpost.get("/status").body.contains("offset was lost"));
     assert!(!walpost.log().contains("offset_lost"));
 }

@@ -3,6 +3,7 @@
 mod by_default;
 mod causes;
 mod continuous;
+mod deleted_at_once;
 mod deletes;
 mod expansion;
 mod final_verdicts;

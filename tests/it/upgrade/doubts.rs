@@ -77,7 +77,12 @@ pub(super) fn record(release: &Path) {
             scene,
         };
         match doubt {
-            "no_offset" => create_slot(&mut it.scene, &it.connector),
+            "no_offset" => {
+                create_slot(&mut it.scene, &it.connector);
+                it = it
+                    .set("snapshot.mode", "no_data")
+                    .set("verify.interval.ms", "60000");
+            }
             "abandoned_snapshot" => {
                 interrupt_a_snapshot(&mut it);
                 it = it.set("snapshot.mode", "no_data");

@@ -3,8 +3,9 @@
 mod bound;
 mod deletes;
 mod restore;
+mod slot;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -12,6 +13,8 @@ use tokio::time::Instant;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::log::{LogCode, warn};
+use crate::common::lsn::Lsn;
+use crate::common::text::rfc3339;
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::Checkpoint;
 use crate::offset::{Mode, NextStep, RowScope, Witness};
@@ -27,6 +30,7 @@ use crate::verify::outbox::{
 use bound::select_gap;
 use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
 pub(crate) use restore::lacks_transactions;
+use slot::SlotBacklog;
 
 /// Finds the outbox rows that a recovery must publish, because Kafka lacks them and the replication
 /// slot cannot deliver them.
@@ -34,6 +38,11 @@ pub(crate) struct GapSearch<'a> {
     comparison: &'a mut Comparison,
     /// The events that the slot could still deliver before its gap.
     before_gap: SlotEvents,
+    /// Where the comparison's snapshot ends, if a slot has exported it.
+    pub(crate) snapshot_lsn: Option<Lsn>,
+    /// Set by [`GapSearch::find_gap`] if it has left the events after the gap to the stream, which must then
+    /// begin at this LSN.
+    pub(crate) slot_from: Option<Lsn>,
 }
 
 impl<'a> GapSearch<'a> {
@@ -41,6 +50,8 @@ impl<'a> GapSearch<'a> {
         Self {
             comparison,
             before_gap: SlotEvents::default(),
+            snapshot_lsn: None,
+            slot_from: None,
         }
     }
 
@@ -125,6 +136,24 @@ impl<'a> GapSearch<'a> {
                 tables.push((Selection { table, conditions }, rules));
             }
         }
+        if let Some(vanished_ms) = request.horizon.last_vanished_ms()
+            && needs_evidence
+            && !has_slot
+        {
+            let reason = format!(
+                "the outbox may lack rows of the gap: at {}, background verification found that rows were deleted \
+                 right after their delivery",
+                rfc3339(vanished_ms)
+            );
+            self.refuse_unless_forced(request, &reason)?;
+        }
+        if let Some(pending) = Box::pin(self.protect_slot(request)).await? {
+            for (_, rules) in &mut tables {
+                if !rules.gap.is_late {
+                    rules.pending = pending.clone();
+                }
+            }
+        }
         let has_lost_commits = matches!(
             request.history,
             WalHistory::Forked(_) | WalHistory::Restored
@@ -166,6 +195,68 @@ impl<'a> GapSearch<'a> {
         let unmatched = self.comparison.topics.take_unmatched();
         report.removed_rows = count_records_without_row(self.comparison, unmatched).await?;
         Ok((report, witnesses))
+    }
+
+    /// Makes sure that the stream skips no event that only the slot has. Returns the events after the gap if the
+    /// stream is to deliver them.
+    async fn protect_slot(&mut self, request: &GapRequest) -> Result<Option<PendingRows>, Failure> {
+        // The stream always skips the commits of a late table, because its missing rows can lie between them.
+        let mut late = HashSet::new();
+        for table in &self.comparison.tables {
+            if request
+                .horizon
+                .late
+                .iter()
+                .any(|join| join.table == table.label)
+            {
+                late.extend(table.member_oids().chain([table.oid()]));
+            }
+        }
+        let (start, has_gap) = match &request.slot {
+            SlotContent::AfterGap(start) => (start, true),
+            SlotContent::Intact(start) if !late.is_empty() => (start, false),
+            _ => return Ok(None),
+        };
+        let backlog = SlotBacklog::read(self.comparison, start, self.snapshot_lsn, |table| {
+            has_gap || late.contains(&table)
+        })
+        .await?;
+        let has_only_copy = !backlog.only_in_slot.is_empty();
+        if !backlog.only_in_slot.is_disjoint(&late) || (has_only_copy && backlog.is_undecodable) {
+            self.refuse_unless_forced(
+                request,
+                "the slot has events whose rows are not in the outbox",
+            )?;
+        }
+        if !has_gap || backlog.is_undecodable {
+            return Ok(None);
+        }
+        // The stream has the commit order, but it would repeat what was delivered. After a restore or a move, or
+        // beside a polling relay, that need not show in the topics.
+        let connector = &self.comparison.connector;
+        let is_new = !backlog.events.is_empty()
+            && !backlog.is_partly_delivered
+            && matches!(request.history, WalHistory::Same | WalHistory::Forked(_))
+            && connector.recovery.unsent_condition.is_none();
+        if !is_new && !has_only_copy {
+            return Ok(None);
+        }
+        if backlog.is_partly_delivered
+            && connector.delivery.exactly_once.is_some()
+            && !request.force
+        {
+            return Err(Failure::gap(
+                "Kafka already has some of the slot's events, and others have no row in the outbox",
+            )
+            .step(NextStep::forced_recovery(
+                "Let the connector deliver all of the slot's events, with duplicates",
+                request.since().as_deref(),
+            ))
+            .see("docs/troubleshooting.md#gaps-exit-code-3")
+            .coded(LogCode::RecoveryRejected));
+        }
+        self.slot_from = Some(start.offset);
+        Ok(Some(PendingRows::InSlot(Arc::new(backlog.events))))
     }
 
     /// Fails because the tables may lack events of the gap, for this `reason`.
