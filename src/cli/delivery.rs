@@ -57,7 +57,7 @@ pub(crate) struct Recover {
     since: Option<i64>,
     /// Proceed although rows may have been deleted, and publish rows that Kafka may once have had.
     ///
-    /// Undelivered logical messages and events of deleted rows are lost, also if the slot still has them.
+    /// Undelivered logical messages and events of deleted rows are lost, unless the slot can still deliver them.
     #[arg(long)]
     force: bool,
     /// Output format.

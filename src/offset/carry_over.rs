@@ -153,6 +153,7 @@ impl OffsetState {
                 checkpoints: earlier.checkpoints,
                 verified: earlier.verified,
                 uncompared: earlier.uncompared,
+                vanished_ms: earlier.vanished_ms,
                 open_cause: earlier.open_cause,
                 routing: earlier.routing,
                 ..Horizon::default()

@@ -88,6 +88,7 @@ pub(crate) use slot::temporary::TemporaryStream;
 pub(crate) use slot::undelivered::UndeliveredChanges;
 pub(crate) use slot::{ServerSample, SlotState};
 pub(crate) use snapshot::existing_rows::may_have_rows;
+pub(crate) use snapshot::slot_rows::leave_out_inserts;
 pub(crate) use snapshot::{SnapshotProgress, SnapshotReader};
 pub(crate) use snapshot::{check_snapshot, check_snapshot_and_partitions};
 pub(crate) use stream::Source;

@@ -176,7 +176,7 @@ pub(crate) async fn reset_offset(config: &Config) -> Result<String, Failure> {
         other => return Err(no_offsets(other)),
     };
     Ok(format!(
-        "{}: stored offset was {}, is now none; the next start resumes from the slot, or creates \
+        "{}: stored offset was {}, is now none; the next start keeps the slot, or creates \
          one if there is none\n",
         previous.store,
         or_none(previous.lsn)

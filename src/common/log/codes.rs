@@ -186,6 +186,8 @@ log_codes! {
     OffsetLarge = "offset_large", "known-limits.md#number-of-tables";
     /// The stored offset has disappeared while the connector was running.
     OffsetLost = "offset_lost", "known-limits.md#kafka-loses-acknowledged-records";
+    /// An outbox's slot has no stored offset, and Kafka may lack rows from before the slot.
+    OffsetMissing = "offset_missing", "offsets-reference.md#a-slot-without-an-offset";
     /// The offsets file cannot be used, or the offsets topic rejects the record.
     OffsetStoreFailed = "offset_store_failed", "troubleshooting.md#configuration-errors";
     /// An offset is set or reset so that events may be skipped.

@@ -199,8 +199,9 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Choice(&["stream", "snapshot"]),
             "stream",
             "With a slot but no stored offset: stream from the slot, or snapshot as Debezium \
-             does, which misses rows deleted before the snapshot. If unset, it streams and asks for \
-             attention.",
+             does, which misses rows deleted before the snapshot. If unset, an outbox publishes the \
+             rows that the slot lacks, or has a gap if its topics have had records. With change \
+             events, the connector streams and asks for attention.",
         ),
         works(
             "snapshot.method",

@@ -129,6 +129,19 @@ impl TopicReader {
         self.list(&partitions, Offset::End, &attempt)
     }
 
+    /// Whether any of `topics` exists and has ever had a record. This needs only the Describe ACL.
+    pub(crate) fn have_had_records(&self, topics: &[String]) -> Result<bool, Failure> {
+        let topics = topics.iter().map(String::as_str).collect();
+        let attempt = describe_attempt(&topics);
+        let mut partitions = Vec::new();
+        for topic in self.described_topics(&topics, &attempt)? {
+            let numbers = (0..).take(topic.leaders.len());
+            partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
+        }
+        let ends = self.list(&partitions, Offset::End, &attempt)?;
+        Ok(ends.values().any(|end| *end > 0))
+    }
+
     /// The timestamp of the first retained record of each partition that has one. The record may
     /// belong to an open or aborted transaction, since it only shows how far back the log reaches.
     pub(crate) fn first_timestamps(

@@ -27,7 +27,8 @@ use crate::source::{
     check_snapshot_and_partitions, find_table_wait, follow_outboxes, name_warnings,
 };
 use crate::start::{
-    Decision, Gatherer, Purpose, Request, Start, StartupFacts, Step, known_in, listing_in,
+    Decision, Gatherer, Purpose, Request, SlotAction, Start, StartupFacts, Step, known_in,
+    listing_in,
 };
 use crate::verify::outbox::{Comparison, RowState};
 use broker::{check_transaction_timeout, topic_creation_warning};
@@ -450,6 +451,11 @@ async fn decision(
                 checks.warn(Subject::Startup, UNIDENTIFIED_HOLDER);
             }
             format!("would wait as standby: the slot is in use by {holder}")
+        }
+        Decision::SnapshotAgain { reason, .. }
+            if matches!(plan.slot, SlotAction::Supplement(_)) =>
+        {
+            format!("would take a snapshot: {reason}")
         }
         Decision::SnapshotAgain { reason, .. } => {
             format!("would start the snapshot again: {reason}")

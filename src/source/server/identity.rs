@@ -45,6 +45,24 @@ impl Server<'_> {
         self.session.number(ATTEMPT, sql).await
     }
 
+    /// A time by which the server had been promoted to `timeline`, in milliseconds since the epoch.
+    ///
+    /// The WAL writer starts with the promotion, but most roles cannot see it. They get the start of the last
+    /// checkpoint, which Postgres rounds down to a second.
+    pub(crate) async fn promoted_by_ms(self, timeline: u32) -> Result<i64, Failure> {
+        let sql = format!(
+            "SELECT ceil(extract(epoch FROM least(now(), \
+             (SELECT min(backend_start) FROM pg_stat_activity WHERE backend_type = 'walwriter'), \
+             (SELECT checkpoint_time + interval '1 second' FROM pg_control_checkpoint() \
+             WHERE timeline_id = {timeline}))) * 1000)::bigint"
+        );
+        match self.session.number(ATTEMPT, &sql).await {
+            // A managed service may not offer the function.
+            Err(failure) if crate::postgres::is_refusal(&failure) => Ok(i64::MAX),
+            result => result,
+        }
+    }
+
     /// Identifies the server over a replication connection. If none can be opened, SQL functions
     /// answer, so that commands which need no stream still work.
     pub(crate) async fn identify(self, db: &Database) -> Result<ServerIdentity, Failure> {

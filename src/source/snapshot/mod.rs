@@ -8,6 +8,7 @@ pub(super) mod existing_rows;
 pub(super) mod locks;
 mod order;
 mod projection;
+pub(super) mod slot_rows;
 mod sorted_reads;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -36,6 +37,7 @@ use locks::{
 };
 use order::PART_COLUMN;
 use projection::Projection;
+use slot_rows::SlotRows;
 use sorted_reads::SortedRead;
 
 /// The rows of all outbox tables at one moment.
@@ -66,6 +68,8 @@ pub(crate) struct SnapshotReader {
     locks_each_table: bool,
     locks: SnapshotLocks,
     blocking_watch: BlockingWatch,
+    /// The rows to skip, because the stream will deliver them.
+    slot_rows: Option<SlotRows>,
 }
 
 /// The statement that was sent last.
@@ -218,7 +222,13 @@ impl SnapshotReader {
             locks_each_table: false,
             locks: SnapshotLocks::default(),
             blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
+            slot_rows: None,
         })
+    }
+
+    /// Takes the transaction's snapshot now, instead of at the first table.
+    pub(crate) async fn take_snapshot(&mut self) -> Result<(), Failure> {
+        self.query("take the snapshot", "SELECT 1").await.map(drop)
     }
 
     /// The tables that are still to be read.
@@ -522,6 +532,19 @@ impl SnapshotReader {
             match frame.tag {
                 b'D' => {
                     self.row(frame.body.clone())?;
+                    if let (Some(rows), State::Reading(relation)) =
+                        (&mut self.slot_rows, &self.state)
+                        && rows.take(
+                            relation,
+                            Tuple::new(
+                                self.connection.buffer.bytes(frame.body.clone()),
+                                &self.spans,
+                            ),
+                        )
+                    {
+                        self.progress.rows -= 1;
+                        continue;
+                    }
                     return Ok(Some(Step::Row(frame.body)));
                 }
                 b'T' => {
