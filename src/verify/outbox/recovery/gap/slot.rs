@@ -35,24 +35,26 @@ struct Insert {
     commit_ms: i64,
 }
 
-/// The events for which nothing was found yet, each under its one or two hashes.
+/// The events for which nothing was found yet, each under its hashes.
 #[derive(Default)]
 struct Unmatched(HashMap<u64, UnmatchedEvent>);
 
 #[derive(Clone, Copy)]
 struct UnmatchedEvent {
-    hashes: [u64; 2],
+    hashes: [u64; 3],
     table: u32,
 }
 
-/// The fingerprints of both forms of a record, or the letter key of a poison event.
-fn hashes_of(routed: &Routed, letter_key: u64) -> Option<[u64; 2]> {
+/// The fingerprints of all forms of a record, or the letter key of a poison event.
+fn hashes_of(routed: &Routed, letter_key: u64) -> Option<[u64; 3]> {
     match routed {
         Routed::Record(record) => {
-            let other_form = record.other_form.unwrap_or(record.fingerprint);
-            Some([record.fingerprint.to_stored(), other_form.to_stored()])
+            let [second, third] = record.other_forms;
+            let first = record.fingerprint;
+            let forms = [first, second.unwrap_or(first), third.unwrap_or(first)];
+            Some(forms.map(|form| form.to_stored()))
         }
-        Routed::Poison => Some([letter_key; 2]),
+        Routed::Poison => Some([letter_key; 3]),
         Routed::Dropped => None,
     }
 }
