@@ -9,9 +9,11 @@ use super::{Message, assert_no_faults, captures, definition, messages, sources};
 use crate::cli::commands::sql;
 
 /// A text that names one of these has that program's options.
-const OTHER_PROGRAMS: [&str; 5] = [
+const OTHER_PROGRAMS: [&str; 6] = [
     "psql ",
     "patronictl ",
+    // It joins the options of patronictl.
+    " --pg ",
     "kafka-consumer-groups ",
     "Cloud SQL Auth Proxy",
     // The server's options in a connection string.

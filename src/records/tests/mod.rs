@@ -240,8 +240,9 @@ fn a_payload_that_cannot_be_expanded_is_said_to_be_an_array() {
     let expand = ("transforms.outbox.table.expand.json.payload", "true");
     let json = "org.apache.kafka.connect.json.JsonConverter";
     let placement = "transforms.outbox.table.fields.additional.placement";
-    for other in [("value.converter", json), (placement, "p:envelope")] {
-        let reason = refused(&mut builder(&[expand, other]), &["[1, 2]"]);
+    for place in ["p:header", "p:envelope"] {
+        let properties = [expand, ("value.converter", json), (placement, place)];
+        let reason = refused(&mut builder(&properties), &["[1, 2]"]);
         assert!(reason.contains("array at the top"), "{reason}");
     }
 }

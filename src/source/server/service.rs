@@ -198,9 +198,9 @@ impl Service {
                     .steps(steps)
             }
             Enable::Patroni => {
-                let options: Vec<String> =
-                    settings.iter().map(|(name, value)| format!("--pg {name}={value}")).collect();
-                let edit = format!("patronictl edit-config {}", options.join(" "));
+                let assignments: Vec<String> =
+                    settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                let edit = format!("patronictl edit-config --pg {}", assignments.join(" --pg "));
                 let mut steps = vec![Step::shell_line("Change it in Patroni", edit)];
                 let cluster = if cluster.is_empty() { "CLUSTER" } else { cluster };
                 steps.push(Step::command("Restart the servers", &["patronictl", "restart", cluster]));
