@@ -32,7 +32,8 @@ fn console_consumer() -> String {
 fn from_init_to_an_event_a_poison_event_a_recovery_and_a_sink() {
     // `check` reports on the default topics, which other tests create on the shared broker.
     let cluster = Kafka::start(&kafka::Options::default());
-    let scene = Scene::bare("tutorial", Postgres::private(&[]), cluster);
+    let postgres = Postgres::private(&[("track_commit_timestamp", "on")]);
+    let scene = Scene::bare("tutorial", postgres, cluster);
     let mut outbox = Outbox {
         worker: scene.worker(),
         connector: scene.connector(),

@@ -11,7 +11,11 @@ const ORDERS: &str = "create table orders (id text, status text)";
 #[test]
 fn a_row_becomes_the_record_of_the_page_also_for_a_second_service() {
     // `init` creates roles, which would stay on a shared server.
-    let scene = Scene::bare("services", Postgres::private(&[]), Kafka::shared());
+    let scene = Scene::bare(
+        "services",
+        Postgres::private(&[("track_commit_timestamp", "on")]),
+        Kafka::shared(),
+    );
     let mut shop = Outbox {
         worker: scene.worker(),
         connector: scene.connector(),
