@@ -103,11 +103,9 @@ impl SnapshotOrder {
         self.columns.sequence_is_named || self.facts.sequence_has_default
     }
 
-    /// An update renews a row's commit timestamp. A reliable sequence shows which keys that has affected.
+    /// An update renews a row's commit timestamp, but also its transaction id, which is therefore no better.
     fn uses_commit_times(&self) -> bool {
-        self.reads_system_columns
-            && self.facts.has_commit_times
-            && (!self.facts.has_updates || self.has_reliable_sequence())
+        self.reads_system_columns && self.facts.has_commit_times
     }
 
     /// The select list of all that may order a row.
@@ -150,9 +148,10 @@ impl SnapshotOrder {
     ///
     /// A savepoint has a later id than its transaction, and Postgres does not tell which that is. Without a sequence
     /// column, a row counts as part of an older transaction if it lies between rows of that transaction and of its
-    /// own key, both physically and by the number of its statement.
+    /// own key, both physically and by the number of its statement. A row that only precedes them may instead be a new
+    /// one in the space of a deleted row. It counts if all share a page, and the first has the transaction's next id.
     fn with_transaction_age(&self, rows: &str, position: &str) -> String {
-        if self.columns.sequence.is_some() {
+        if self.columns.sequence.is_some() || !self.reads_system_columns {
             return format!("SELECT walpost_own_age AS walpost_age, * FROM ({rows}) r");
         }
         let stored = format!("PARTITION BY walpost_key ORDER BY {position}");
@@ -165,11 +164,15 @@ impl SnapshotOrder {
         let runs = format!(
             "SELECT count(*) FILTER (WHERE walpost_starts) OVER ({stored}) AS walpost_run, * FROM ({starts}) r"
         );
+        let page = "split_part(walpost_tid::text, ',', 1)";
         // A frame up to the end of the partition would take quadratic time.
         format!(
-            "SELECT least(max(walpost_own_age) OVER (run ORDER BY {position}), \
-             max(walpost_own_age) OVER (run ORDER BY {} DESC)) AS walpost_age, * \
-             FROM ({runs}) r WINDOW run AS (PARTITION BY walpost_key, walpost_run)",
+            "SELECT CASE WHEN first_value(walpost_own_age) OVER so_far + 1 = max(walpost_own_age) OVER from_end \
+             AND first_value({page}) OVER so_far = first_value({page}) OVER from_end \
+             THEN max(walpost_own_age) OVER from_end \
+             ELSE least(max(walpost_own_age) OVER so_far, max(walpost_own_age) OVER from_end) END AS walpost_age, * \
+             FROM ({runs}) r WINDOW run AS (PARTITION BY walpost_key, walpost_run), \
+             so_far AS (run ORDER BY {position}), from_end AS (run ORDER BY {} DESC)",
             position.replace(',', " DESC,")
         )
     }
@@ -196,7 +199,7 @@ impl SnapshotOrder {
     /// Versions count if all of the key's are set and distinct. A column that was chosen by its name gives way to the
     /// order of the inserts, since it may hold a schema's version. Any other gives way only to commit timestamps too.
     /// Commit timestamps count unless a row with a lower sequence value has a later transaction id and a later
-    /// commit, as after an update or a restore.
+    /// commit, as after an update or a restore. In a table with updates, an earlier time counts like such a value.
     fn ordered_within_keys(&self, rows: &str) -> String {
         let is_guessed = self.columns.version_is_guessed;
         let is_unversioned = if self.columns.version.is_some() {
@@ -210,7 +213,8 @@ impl SnapshotOrder {
         } else {
             "true".to_owned()
         };
-        let is_renewed = if self.uses_commit_times() && self.has_reliable_sequence() {
+        let shows_renewals = self.has_reliable_sequence() || self.facts.has_updates;
+        let is_renewed = if self.uses_commit_times() && shows_renewals {
             "min(walpost_age) OVER by_place < walpost_age AND max(walpost_commit) OVER by_place > walpost_commit"
         } else {
             "false"
@@ -226,10 +230,13 @@ impl SnapshotOrder {
              CASE WHEN bool_or(walpost_renewed) OVER of_key IS NOT TRUE THEN walpost_commit END \
              AS walpost_by_commit, * FROM ({doubts}) r WINDOW of_key AS (PARTITION BY walpost_key)"
         );
-        // Savepoints share their transaction's commit timestamp and its count of statements.
-        let within_key = "walpost_by_version, walpost_by_commit NULLS FIRST, \
-             CASE WHEN walpost_by_commit IS NOT NULL AND walpost_sequence IS NULL THEN walpost_command END, \
-             walpost_place";
+        // Savepoints share their transaction's commit timestamp and its count of statements. An update renews both.
+        let has_updates = self.facts.has_updates;
+        let within_key = format!(
+            "walpost_by_version, walpost_by_commit NULLS FIRST, \
+             CASE WHEN walpost_by_commit IS NOT NULL AND walpost_sequence IS NULL \
+             AND (walpost_time IS NULL OR NOT {has_updates}) THEN walpost_command END, walpost_place"
+        );
         format!(
             "SELECT * FROM ({trusted}) r \
              ORDER BY max(walpost_place) OVER (PARTITION BY walpost_key ORDER BY {within_key}), {within_key}"

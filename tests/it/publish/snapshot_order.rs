@@ -1,13 +1,19 @@
 //! The snapshot of an outbox keeps the order of each key's events.
 
 use crate::support::outbox::{Outbox, insert};
-use crate::support::{Kafka, Postgres, Scene};
+use crate::support::{Kafka, Postgres, Scene, wait};
 
 const COLUMNS: &str = "id uuid primary key default gen_random_uuid(), aggregatetype text, aggregateid text, \
                        type text, payload jsonb, version bigint";
 
 fn outbox(table: &str) -> Outbox {
-    let mut scene = Scene::bare("sorted", Postgres::shared(), Kafka::shared());
+    outbox_of(
+        Scene::bare("sorted", Postgres::shared(), Kafka::shared()),
+        table,
+    )
+}
+
+fn outbox_of(mut scene: Scene, table: &str) -> Outbox {
     scene.sql(table);
     Outbox {
         worker: scene.worker(),
@@ -74,4 +80,35 @@ fn a_sort_that_postgres_rejects_does_not_stop_the_snapshot() {
     walpost.wait_code("snapshot_unsorted");
     walpost.stop();
     outbox.assert_exactly(1..=3_000);
+}
+
+#[test]
+fn a_first_savepoint_or_an_update_of_another_key_does_not_reorder_a_key() {
+    for (tracked, expected) in [("off", [3, 6, 4, 12, 9]), ("on", [3, 6, 4, 9, 12])] {
+        let postgres = Postgres::private(&[("track_commit_timestamp", tracked)]);
+        let scene = Scene::bare("sorted", postgres, Kafka::shared());
+        let mut outbox = outbox_of(scene, &format!("create table outbox ({COLUMNS})"));
+        let event = |n| unversioned("outbox", [n]);
+        outbox.scene.sql(&format!(
+            "begin; savepoint s; {}; release s; {}; commit",
+            event(3),
+            event(6)
+        ));
+        outbox.scene.sql(&format!(
+            "begin; {}; update outbox set type = type where payload->>'n' = '4'; commit",
+            event(4)
+        ));
+        let updates = "select pg_stat_get_tuples_updated('outbox'::regclass)";
+        outbox.scene.reconnect();
+        wait::until("the update is counted", wait::SOON, || {
+            outbox.scene.number(updates) == Some(1)
+        });
+        let mut slow = outbox.scene.connect();
+        slow.batch_execute(&format!("begin; {}", event(12)))
+            .unwrap();
+        outbox.scene.sql(&event(9));
+        slow.batch_execute("commit").unwrap();
+        outbox.start().stop();
+        outbox.assert_exactly(expected);
+    }
 }

@@ -324,12 +324,13 @@ impl<'t> Layout<'t> {
             "true" => String::new(),
             _ => format!(" WHERE {unsent}"),
         };
-        // `source/publication/row_filter` recognizes the condition of `--where` by this form.
-        let select = format!(
-            "SELECT * FROM {}{filter} ORDER BY {}",
-            self.table.sql,
-            self.order.sql()
-        );
+        // `source/publication/row_filter` recognizes the condition of `--where` by this form, with its `ORDER BY`.
+        let order = if self.order.is_default && self.table.filter.is_none() {
+            String::new()
+        } else {
+            format!(" ORDER BY {}", self.order.sql())
+        };
+        let select = format!("SELECT * FROM {}{filter}{order}", self.table.sql);
         let text = |text: &str| Some(text.to_owned());
         let pairs = [
             (

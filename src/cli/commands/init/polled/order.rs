@@ -25,6 +25,8 @@ pub(super) struct Order<'t> {
     /// The columns can be equal. The transaction of an unsent row is then the best evidence, since the
     /// row is rarely updated; a random id is none.
     ties: bool,
+    /// A snapshot sorts by these columns without an `ORDER BY`, and then prefers commit timestamps.
+    pub(super) is_default: bool,
 }
 
 impl Order<'_> {
@@ -79,9 +81,17 @@ pub(super) async fn find<'t>(
         }
     }
     let ties = !columns.iter().any(|it| it.serial || it.primary);
+    let is_named = !options.order_by.is_empty();
+    let has_default_columns = match columns.as_slice() {
+        [] => true,
+        [only] if only.serial => only.name == id.name,
+        [only] => only.kind == Kind::Timestamp && !only.date,
+        _ => false,
+    };
     Ok(Order {
+        is_default: has_default_columns && !is_named && version.is_none(),
         columns,
-        is_named: !options.order_by.is_empty(),
+        is_named,
         version,
         ties,
     })
