@@ -3,7 +3,7 @@
 
 use super::{Catalog, SCHEMAS_SINCE, oid_array, policies_allow_all};
 use crate::common::error::Failure;
-use crate::postgres::literal;
+use crate::postgres::{epoch_microseconds, literal};
 use crate::source::StartOptions;
 
 /// What the checks read from the `pg_class` row of another table. It has no file, which `TRUNCATE`, `VACUUM FULL` and
@@ -164,13 +164,18 @@ pub(in crate::source) fn rewritten(oid: u32) -> String {
     )
 }
 
+/// When the statistics were last lost. A crash resets those of the background writer too.
+const STATISTICS_RESET: &str = "greatest(pg_stat_get_bgwriter_stat_reset_time(), \
+    (SELECT pg_stat_get_db_stat_reset_time(oid) FROM pg_database WHERE datname = current_database()))";
+
 /// A query for the fields of a [`TableActivity`](crate::source::TableActivity).
 pub(in crate::source) fn activity(tables: &[u32]) -> String {
     format!(
         "SELECT bool_or(pg_stat_get_tuples_deleted(oid) > 0) OR pg_is_in_recovery() AS has_deletes, \
          bool_or(pg_stat_get_tuples_updated(oid) > 0) OR pg_is_in_recovery() AS has_updates, \
-         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1] AS replaced_by \
-         FROM pg_class WHERE oid = ANY ({})",
+         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1] AS replaced_by, \
+         {} AS reset_us FROM pg_class WHERE oid = ANY ({})",
+        epoch_microseconds(STATISTICS_RESET),
         oid_array(tables.iter().copied())
     )
 }

@@ -154,6 +154,9 @@ impl<'a> Judge<'a> {
                 }
                 report.left_out_for_order += u64::from(decision.is_superseded);
             }
+            if decision.needs_force && self.tables[row.table].activity.has_updates {
+                report.updated_table = Some(selections[row.table].table.label.clone());
+            }
             report.add(id, decision);
             if decision.state == RowState::Missing && self.is_poison(row) {
                 report.poison_id.get_or_insert_with(|| id.to_owned());

@@ -28,6 +28,8 @@ pub(crate) struct ComparisonReport {
     pub(crate) left_out_for_order: u64,
     /// A sequence column that could order those events, if `outbox.sequence.column` named it.
     pub(crate) unnamed_sequence: Option<String>,
+    /// A table with rows that need `--force`, whose updates leave transaction ids and commit timestamps no meaning.
+    pub(crate) updated_table: Option<String>,
     /// The number of missing events that are later than their key's last Kafka record, but have a
     /// lower value in the version column.
     pub(crate) lower_versions: u64,

@@ -152,8 +152,16 @@ fn a_delete_that_was_rolled_back_does_not_change_the_last_event() {
 
 #[test]
 fn the_commit_timestamp_of_an_update_stops_a_recovery() {
-    for policy in ["compact", "delete"] {
+    for (policy, dropped) in [
+        ("compact", None),
+        ("delete", None),
+        ("delete", Some("drop seq cascade")),
+        ("delete", Some("drop seq cascade, drop created_at cascade")),
+    ] {
         let mut outbox = with_gap(with_commit_times(), policy);
+        if let Some(dropped) = dropped {
+            outbox.scene.sql(&format!("alter table outbox {dropped}"));
+        }
         outbox.scene.sql(&event(6, "null"));
         outbox.scene.sql(&event(9, "null"));
         (outbox.scene).sql("update outbox set type = 'U' where payload->>'n' = '6'");
@@ -162,6 +170,19 @@ fn the_commit_timestamp_of_an_update_stops_a_recovery() {
         outbox.scene.reconnect();
         outbox.run(&["recover"]).expect(3).says(&UNKNOWN_ORDER);
     }
+}
+
+#[test]
+fn a_stop_names_the_updates_that_commit_timestamps_cannot_order() {
+    let mut outbox = with_gap(with_commit_times(), "delete");
+    outbox.scene.sql(&event(6, "null"));
+    outbox.scene.sql(&event(9, "null"));
+    outbox.scene.sql("update outbox set type = 'U'");
+    // A clean shutdown stores the statistics of every session.
+    outbox.scene.postgres.restart(Shutdown::Fast);
+    outbox.scene.reconnect();
+    let refused = outbox.run(&["recover"]).expect(3);
+    refused.says(&["public.outbox are updated", "outbox.version.column"]);
 }
 
 #[test]

@@ -79,6 +79,8 @@ pub(crate) struct TableActivity {
     pub(crate) has_updates: bool,
     /// The last transaction that may have truncated or rewritten the table.
     pub(crate) replaced_by: Option<FullXid>,
+    /// The statistics do not count the updates from before this time.
+    pub(crate) reset_us: Option<i64>,
 }
 
 impl TableActivity {
@@ -521,6 +523,7 @@ impl OutboxReader {
             has_deletes: row.is_true("has_deletes")?,
             has_updates: row.is_true("has_updates")?,
             replaced_by: xid.map(|xid| self.widen_xid(xid)),
+            reset_us: row.optional_number("reset_us")?,
         })
     }
 

@@ -14,8 +14,8 @@
 //! without one, with its time column and transaction ids.
 //!
 //! Commit timestamps and statements prove nothing once rows of the table were updated or rewritten, or if the
-//! offset is Debezium's. An update can go unnoticed if the table has no time column and Postgres has reset its
-//! statistics.
+//! offset is Debezium's. A failover loses the statistics that show an update, which then goes unnoticed in a table
+//! without a sequence, time or version column.
 
 use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};
@@ -115,11 +115,31 @@ pub(crate) fn is_known_to_follow(
     if is_one_transaction(row, previous, table, rules) {
         return true;
     }
-    if known.is_ne() {
-        return known.is_gt();
+    if known.is_lt() {
+        return false;
+    }
+    if known.is_gt() && !may_hide_update(row, previous, table, rules) {
+        return true;
     }
     (columns.sequence_is_named && compare(row.sequence, previous.sequence).is_gt())
         || follows_by_version(row, previous, table, columns)
+}
+
+/// Whether the commit timestamp of `row` may be that of an update which the statistics have lost. [`Precedence`]
+/// tells that from a sequence. An earlier time is also that of a transaction which has waited for a lock, so it counts
+/// only without statistics. A table without either column is trusted after a failover, or it could never recover.
+fn may_hide_update(row: &Order, previous: &Order, table: &TableRules, rules: &Rules) -> bool {
+    if compare(row.sequence, previous.sequence).is_ne() {
+        return false;
+    }
+    let is_uncounted = compare(row.commit_us, table.activity.reset_us).is_lt();
+    let has_failed_over = rules.is_recovery && !rules.ids_are_stable;
+    match row.time_us.zip(previous.time_us) {
+        Some((time_us, previous_us)) => {
+            (is_uncounted || has_failed_over) && time_us < previous_us && row.xid > previous.xid
+        }
+        None => is_uncounted && !has_failed_over,
+    }
 }
 
 /// An update, a rewrite or a dump gives one id to the rows of many transactions, but leaves them their times.
@@ -296,5 +316,42 @@ impl LastEvents {
         };
         let chosen = self.keys.values().filter(is_chosen);
         chosen.map(|known| known.id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::xid::FullXid;
+
+    #[test]
+    fn lost_statistics_do_not_show_that_a_row_was_never_updated() {
+        let row = |xid, commit_us, time_us| Order {
+            xid: FullXid::new(xid),
+            commit_us: Some(commit_us),
+            time_us,
+            ..Order::default()
+        };
+        for (name, xid, time_us, reset_us, ids_are_stable, expected) in [
+            ("counted", 106, None, 10, true, false),
+            ("a crash", 106, None, 90, true, true),
+            ("a failover", 106, None, 90, false, false),
+            ("has waited for a lock", 106, Some(20), 10, true, false),
+            ("older, and a crash", 106, Some(20), 90, true, true),
+            ("older, and a failover", 106, Some(20), 10, false, true),
+            ("inserted first", 104, Some(20), 90, false, false),
+            ("newer, and a crash", 106, Some(40), 90, true, false),
+        ] {
+            let mut table = TableRules::default();
+            table.activity.reset_us = Some(reset_us);
+            let rules = Rules {
+                is_recovery: true,
+                ids_are_stable,
+                ..Rules::default()
+            };
+            let previous = row(105, 50, time_us.and(Some(30)));
+            let is_doubtful = may_hide_update(&row(xid, 60, time_us), &previous, &table, &rules);
+            assert_eq!(is_doubtful, expected, "{name}");
+        }
     }
 }

@@ -134,6 +134,7 @@ impl World {
                 has_deletes: self.has_deletes,
                 has_updates: self.was_updated,
                 replaced_by: self.rewritten_by,
+                reset_us: None,
             },
             ..TableRules::default()
         };

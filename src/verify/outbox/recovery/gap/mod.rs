@@ -358,10 +358,27 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
         .needing_force
         .contains_key(&AbsenceReason::UnknownOrder)
     {
-        failure = failure.detail(
-            "A forced recovery publishes rows of an unknown order in the order of their inserts. With track_commit_timestamp = on in Postgres, \
-             the events of a later gap have a known order, unless their rows are updated.",
-        );
+        let advice = match &report.updated_table {
+            Some(table) => format!(
+                "Rows of table {table} are updated, so commit timestamps do not show their order. For a later \
+                 gap, number each key's events in a column, and name it in outbox.version.column."
+            ),
+            None => "With track_commit_timestamp = on in Postgres, the events of a later gap have a known order, \
+                     unless their rows are updated or a crash resets the statistics that would show it."
+                .to_owned(),
+        };
+        failure = failure.detail(format!(
+            "A forced recovery publishes rows of an unknown order in the order of their inserts. {advice}"
+        ));
+    }
+    if let Some(table) = &report.updated_table
+        && report
+            .needing_force
+            .contains_key(&AbsenceReason::MayDuplicate)
+    {
+        failure = failure.detail(format!(
+            "Rows of table {table} are updated, so only a time column such as created_at can show that a row is new."
+        ));
     }
     if let Some(column) = &report.unnamed_sequence {
         failure = failure.detail(format!(
