@@ -270,15 +270,18 @@ pub(crate) async fn adopt_offsets(config: &Config, from: &str) -> Result<String,
         Connector::Source(source) => {
             let adopted = Box::pin(offsets::adopt_slot(&config.worker, source, from)).await?;
             let name = &source.name;
+            let moved = if name == from {
+                format!("moved the stored offset of {name} to its new topic.prefix")
+            } else {
+                format!("moved the stored offset of {from} to {name}")
+            };
             let outcome = match adopted {
                 Adopted::Moved {
                     needs_snapshot: false,
-                } => format!("moved the stored offset of {from} to {name}"),
+                } => moved,
                 Adopted::Moved {
                     needs_snapshot: true,
-                } => format!(
-                    "moved the stored offset of {from} to {name}, whose next start takes a snapshot"
-                ),
+                } => format!("{moved}, and the next start takes a snapshot"),
                 Adopted::Superseded => {
                     format!("deleted the stored offset of {from}, because {name} has a newer one")
                 }

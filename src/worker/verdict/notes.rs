@@ -293,9 +293,15 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Problem> {
 
 fn marking(marking: &MarkingStatus) -> Option<Problem> {
     (marking.error.is_some() || marking.lag_seconds > LATE).then(|| {
+        // An error names its own cause.
+        let remedy = if marking.error.is_some() {
+            "Delivery continues."
+        } else {
+            "Delivery continues. Look for row locks."
+        };
         Problem::new(
             "Delivered rows are not marked as sent",
-            "Delivery continues. Look for row locks.",
+            remedy,
             LogCode::MarkingIncomplete,
         )
         .step(Step::walpost("Test the statement", &["check"]))

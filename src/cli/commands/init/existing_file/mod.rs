@@ -328,7 +328,7 @@ impl<'a> Preparation<'a> {
             .detail("If you rely on them to hide values, set them before the connector starts with this file.");
         if source.change_events.is_none() {
             note = note.detail(
-                "First let the publication publish only inserts, or Postgres may reject the table's updates.",
+                "With either, the publication must publish only inserts, or Postgres may reject the table's updates.",
             );
         }
         dialogue.note(note.see("docs/hide-columns.md"));
