@@ -20,8 +20,8 @@ mod restrictions;
 mod switch;
 
 pub(crate) use comparison::{
-    Finding, Findings, MissingRows, UnsentRows, changed_keys, compare_at_start,
-    compare_while_streaming, snapshot_exclusion,
+    Finding, Findings, MissingRows, OutdatedTopics, UnsentRows, compare_at_start,
+    compare_while_streaming, outdated_topics, snapshot_exclusion,
 };
 pub(crate) use detached::KnownPartitions;
 pub(crate) use known::KnownTables;

@@ -68,7 +68,7 @@ use crate::observability::MarkedTable;
 use crate::offset::{ExistingRowsLoss, SnapshotState};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
-use crate::source::tables::{captured_tables, changed_keys};
+use crate::source::tables::{captured_tables, outdated_topics};
 use crate::start::{Policy, Purpose, StartupFacts, gather, known_in, listing_in};
 
 /// How often a table is compared if its definition keeps changing.
@@ -214,12 +214,17 @@ impl<'w> Comparison<'w> {
                 )));
             }
         }
-        let changed_keys = changed_keys(connector, known, &captured);
+        let mut outdated_topics = outdated_topics(connector, known, &captured);
+        // The connector's possible loss can concern any table.
+        if self.mark.is_some() {
+            let oids = captured.tables.iter().map(|table| table.origin.oid);
+            outdated_topics.lacking_rows.extend(oids);
+        }
         let inspection = Inspection::new(
             connector,
             &captured,
             &listing,
-            changed_keys,
+            outdated_topics,
             &facts.former_databases,
             self.registry_access,
         );

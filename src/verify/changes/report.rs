@@ -167,7 +167,7 @@ pub(crate) struct Repair {
     pub(crate) rows: Vec<TableKey>,
     /// More rows, which would replace records that could be another connector's.
     pub(crate) unmarked_rows: Vec<TableKey>,
-    /// The rows are too many to name, or their keys cannot be named.
+    /// The rows are too many to name, their keys cannot be named, or they look like those of expired records.
     pub(crate) needs_snapshot: bool,
     pub(crate) deletes: Vec<TableKey>,
     /// Nothing shows that the orphaned keys are not another connector's.
@@ -221,6 +221,14 @@ impl TableReport {
         self.refusal.as_ref().is_some_and(|refusal| {
             refusal.cause == RefusalCause::LacksOperations && !refusal.message.steps.is_empty()
         })
+    }
+
+    /// Whether some rows have no record, and a whole snapshot is wanted, does no harm and can complete.
+    pub(super) fn can_publish_expired_rows(&self) -> bool {
+        self.counts.contains_key(&KeyStatus::Expired)
+            && self.without_snapshot.is_none()
+            && self.risks.snapshot_harm().is_none()
+            && !self.counts.contains_key(&KeyStatus::Poison)
     }
 
     /// Counts this many orphaned keys as changed, because their records are gone.

@@ -254,6 +254,9 @@ impl<'a, 'c> Round<'a, 'c> {
                     .plan(&self.tables[number], starts.len(), orphans, report)
                     .await?;
             }
+            if self.tables[number].may_lack_rows {
+                report.repair.needs_snapshot |= report.can_publish_expired_rows();
+            }
         }
         Ok(reports)
     }

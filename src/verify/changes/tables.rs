@@ -8,7 +8,6 @@
 //! during each of three tries.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::encoder::Encoder;
@@ -24,7 +23,7 @@ use crate::config::{Converter, SourceConnector};
 use crate::postgres::Session;
 use crate::records::{ValueLayout, delete_refusal, fixed_change_topic};
 use crate::source::incremental::{Plan, Wanted};
-use crate::source::tables::{CapturedTable, CapturedTables, snapshot_exclusion};
+use crate::source::tables::{CapturedTable, CapturedTables, OutdatedTopics, snapshot_exclusion};
 use crate::source::{LastListing, LostRestriction};
 
 const LACKS_OPERATIONS: &str = "the publication does not have all of insert, update and delete";
@@ -42,6 +41,8 @@ pub(super) struct ComparedTable<'c> {
     pub(super) key_shapes: Arc<[KeyShape]>,
     /// Why its topic need not have its older rows.
     pub(super) without_snapshot: Option<String>,
+    /// A row without a record may never have been published, so the expiry of records does not explain it.
+    pub(super) may_lack_rows: bool,
 }
 
 /// Reads another of the merged partitions.
@@ -77,8 +78,7 @@ pub(super) struct Inspection<'c> {
     captured: &'c CapturedTables,
     listing: &'c LastListing,
     losses: Vec<LostRestriction>,
-    /// The OIDs of the tables whose key has changed.
-    changed_keys: BTreeSet<u32>,
+    outdated: OutdatedTopics,
     former_databases: &'c [String],
     registry_access: RegistryAccess,
 }
@@ -88,7 +88,7 @@ impl<'c> Inspection<'c> {
         connector: &'c SourceConnector,
         captured: &'c CapturedTables,
         listing: &'c LastListing,
-        changed_keys: BTreeSet<u32>,
+        outdated: OutdatedTopics,
         former_databases: &'c [String],
         registry_access: RegistryAccess,
     ) -> Self {
@@ -97,7 +97,7 @@ impl<'c> Inspection<'c> {
             connector,
             captured,
             listing,
-            changed_keys,
+            outdated,
             former_databases,
             registry_access,
         }
@@ -216,7 +216,7 @@ impl<'c> Inspection<'c> {
         }
         if unit
             .tables()
-            .any(|it| self.changed_keys.contains(&it.origin.oid))
+            .any(|it| self.outdated.with_old_keys.contains(&it.origin.oid))
         {
             let shapes = KeyShape::of_unit(self.connector, &first, self.registry_access).await?;
             first.key_shapes = shapes.into();
@@ -252,6 +252,7 @@ impl<'c> Inspection<'c> {
         first.format = Arc::new(format);
         for table in siblings {
             first.without_snapshot = first.without_snapshot.take().or(table.without_snapshot);
+            first.may_lack_rows |= table.may_lack_rows;
             first.siblings.push(Sibling {
                 plan: table.plan,
                 encoder: table.encoder,
@@ -299,6 +300,7 @@ impl<'c> Inspection<'c> {
         Ok(Prepared::Table(Box::new(ComparedTable {
             format: Arc::new(format.map_err(Failure::config)?),
             without_snapshot: self.without_snapshot(captured),
+            may_lack_rows: self.outdated.lacking_rows.contains(&captured.origin.oid),
             captured,
             unit,
             siblings: Vec::new(),

@@ -289,7 +289,7 @@ impl Advice<'_> {
                 ));
                 continue;
             }
-            if has_expired {
+            if has_expired && !table.repair.needs_snapshot {
                 let names = table.snapshot_names.iter();
                 of_rows.extend(names.map(|name| self.snapshot(OF_ROWS, name, &["--wait"])));
             }

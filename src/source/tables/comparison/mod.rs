@@ -119,18 +119,29 @@ pub(crate) fn compare_while_streaming<'c>(
     (comparison, gaps)
 }
 
-/// Returns the OIDs of the tables whose record key has changed, including the changes in `captured` that the
-/// running connector has not noticed yet.
-pub(crate) fn changed_keys(
+/// The OIDs of the tables whose outdated topics need more than an ordinary repair.
+pub(crate) struct OutdatedTopics {
+    pub(crate) with_old_keys: BTreeSet<u32>,
+    /// They may have missed inserts or updates.
+    pub(crate) lacking_rows: BTreeSet<u32>,
+}
+
+/// Includes the changes in `captured` that the running connector has not noticed yet.
+pub(crate) fn outdated_topics(
     connector: &SourceConnector,
     mut before: KnownTables,
     captured: &CapturedTables,
-) -> BTreeSet<u32> {
+) -> OutdatedTopics {
     before.begin_listing();
     let known = compare(connector, &before, captured, Vec::new()).known;
     let oids = known.entries.keys().copied();
-    oids.filter(|oid| known.has_mark(*oid, MarkKind::OldKeys))
-        .collect()
+    OutdatedTopics {
+        with_old_keys: oids
+            .clone()
+            .filter(|oid| known.has_mark(*oid, MarkKind::OldKeys))
+            .collect(),
+        lacking_rows: oids.filter(|oid| known.may_lack_rows(*oid)).collect(),
+    }
 }
 
 fn compare(

@@ -98,6 +98,11 @@ impl KnownTables {
         self.causes(oid).any(|cause| cause.kind() == kind)
     }
 
+    /// Whether the topic of the table `oid` may have missed inserts or updates.
+    pub(crate) fn may_lack_rows(&self, oid: u32) -> bool {
+        self.causes(oid).any(may_leave_out_rows)
+    }
+
     /// Lowers the stored LSNs of truncates and schema changes to at most `start`, where the stream begins. After a
     /// failover the WAL may end before a stored LSN, and the stream repeats any later change.
     pub(crate) fn rewind_to(&mut self, start: Lsn) {
@@ -257,6 +262,29 @@ impl KnownTables {
             let is_root = table.columns.is_empty();
             is_root || !table.key.is_empty() || self.has_mark(oid, MarkKind::OldKeys)
         })
+    }
+}
+
+/// After a migration of columns, consumers still have every row, although with earlier values.
+fn may_leave_out_rows(cause: MarkCause) -> bool {
+    match cause {
+        MarkCause::RowsDiffer
+        | MarkCause::RowsUnsent
+        | MarkCause::Recreated
+        | MarkCause::Returned
+        | MarkCause::ChangesUnpublished => true,
+        MarkCause::ColumnAdded
+        | MarkCause::ColumnRenamed
+        | MarkCause::ColumnRetyped
+        | MarkCause::ColumnReplaced
+        | MarkCause::LabelRenamed
+        | MarkCause::Truncated
+        | MarkCause::PartitionRemoved
+        | MarkCause::OrphansFound
+        | MarkCause::KeyChanged
+        | MarkCause::OldKeysDeleted
+        | MarkCause::SecondSnapshotDue
+        | MarkCause::KeyInvented => false,
     }
 }
 

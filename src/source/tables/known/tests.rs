@@ -28,6 +28,86 @@ fn comparison(checksum: u32, lsn: u64, stale_values: Evidence) -> ComparisonResu
     }
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Action {
+    /// A comparison or a repair, with its evidence of stale values, leftover rows and old keys.
+    Compare(Evidence, Evidence, Evidence),
+    WholeSnapshot,
+    Restart,
+    Dismissal,
+}
+
+/// Returns the causes that are left of `cause` after the `actions`.
+fn causes_after(cause: MarkCause, actions: &[Action]) -> Vec<MarkCause> {
+    let mut known = KnownTables::new(ListingScope::default());
+    known.raise(OID, cause, 0);
+    known.note_queued_snapshot(OID);
+    for action in actions {
+        match *action {
+            Action::Compare(stale_values, leftover_rows, old_keys) => {
+                let mut result = comparison(1, 50, stale_values);
+                result.tables[0].leftover_rows = leftover_rows;
+                result.tables[0].old_keys = old_keys;
+                known.apply_comparison(&result, &BTreeMap::from([(OID, 1)]));
+            }
+            Action::WholeSnapshot => {
+                known.begin_snapshot(OID);
+                known.complete_snapshot(OID);
+            }
+            Action::Restart => known = KnownTables::decode(&known.encode().unwrap()).unwrap(),
+            Action::Dismissal => known.dismiss(|_| true),
+        }
+        assert!(!known.needs_snapshot(OID), "{cause:?} {action:?}");
+    }
+    known.causes(OID).collect()
+}
+
+#[test]
+fn each_cause_ends_only_by_its_proof_or_by_a_dismissal() {
+    use Action::{Compare, Dismissal, Restart, WholeSnapshot};
+    use Evidence::{Absent, Unknown};
+
+    let of_aged_topic = Compare(Unknown, Absent, Unknown);
+    let columns: [&[Action]; 7] = [
+        &[Compare(Absent, Absent, Absent)],
+        &[Compare(Unknown, Unknown, Unknown)],
+        &[of_aged_topic],
+        &[WholeSnapshot],
+        &[of_aged_topic, WholeSnapshot],
+        &[Restart],
+        &[Dismissal],
+    ];
+    for cause in MarkCause::ALL {
+        let row = match cause {
+            MarkCause::ColumnAdded
+            | MarkCause::ColumnRenamed
+            | MarkCause::ColumnRetyped
+            | MarkCause::ColumnReplaced
+            | MarkCause::LabelRenamed
+            | MarkCause::RowsDiffer
+            | MarkCause::RowsUnsent => "ends stays stays ends ends stays ends",
+            MarkCause::Truncated
+            | MarkCause::PartitionRemoved
+            | MarkCause::OrphansFound
+            | MarkCause::KeyInvented => "ends stays ends stays ends stays ends",
+            MarkCause::Recreated | MarkCause::Returned | MarkCause::ChangesUnpublished => {
+                "ends stays unsent stays ends stays ends"
+            }
+            MarkCause::KeyChanged => "ends stays stays stays stays stays ends",
+            MarkCause::OldKeysDeleted | MarkCause::SecondSnapshotDue => {
+                "stays stays stays ends ends stays ends"
+            }
+        };
+        let results = columns.map(|actions| match causes_after(cause, actions)[..] {
+            [] => "ends",
+            [left] if left == cause => "stays",
+            [MarkCause::RowsUnsent] => "unsent",
+            _ => "other",
+        });
+        assert_eq!(results.join(" "), row, "{cause:?}");
+    }
+}
+
 #[test]
 fn a_snapshot_clears_only_the_stale_values_that_preceded_it() {
     let mut state = KnownTables::default();

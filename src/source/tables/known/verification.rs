@@ -73,6 +73,7 @@ impl KnownTables {
             let Some(checksum) = checksums.get(&oid) else {
                 continue;
             };
+            let may_lack_rows = self.may_lack_rows(oid);
             let mark = self.mark(oid);
             // A file with other settings has looked at another topic, or for other keys.
             let has_same_settings = version
@@ -90,6 +91,16 @@ impl KnownTables {
                 let is_found = result.evidence(cause.kind()) == Evidence::Found;
                 if is_found && (comparison.is_repair || !self.has_mark(oid, cause.kind())) {
                     self.raise(oid, cause, version.lsn);
+                }
+            }
+            // That the topic has no leftover rows does not show that it has all rows.
+            if may_lack_rows && result.stale_values != Evidence::Absent && !self.may_lack_rows(oid)
+            {
+                let is_snapshot_due = self.needs_snapshot(oid);
+                self.raise(oid, MarkCause::RowsUnsent, version.lsn);
+                // A comparison starts no automatic snapshot.
+                if !is_snapshot_due {
+                    self.note_queued_snapshot(oid);
                 }
             }
         }

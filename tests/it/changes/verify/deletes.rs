@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::Site;
 use super::marks::marks;
+use super::{Site, counts};
 use crate::changes::incremental::assert_fold_is_table;
 use crate::changes::{connector, scene, scene_on, summary, topic};
 use crate::support::advice::{Follower, Step, paste};
@@ -144,6 +144,22 @@ fn an_operation_that_leaves_a_running_publication_outdates_the_topic_unless_that
     assert!(marks(&mut site).is_empty());
     publish(&mut site, "insert, update, delete");
     assert!(marks(&mut site).is_empty());
+}
+
+#[test]
+fn an_insert_that_the_publication_lacked_is_published_although_records_have_expired() {
+    let mut site = start(scene("lacked_insert"), |file| file);
+    site.walpost.stop();
+    let mut follower = start_with_operator(&mut site);
+    site.walpost.wait_streaming();
+    site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
+    site.hide("insert into orders values (4, 'd')");
+    assert_eq!(marks(&mut site), UNPUBLISHED);
+    site.result(&[], "partly_verified");
+    assert_eq!(marks(&mut site), ["orders rows_unsent"]);
+
+    follow_until_well(&mut site, &mut follower);
+    assert_eq!(counts(&site.result(&[], "partly_verified")), "4 equal");
 }
 
 #[test]

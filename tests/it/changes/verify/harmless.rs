@@ -1,7 +1,5 @@
 //! Neither a repair nor the advice of `verify` makes a key wrong that equalled its row.
 
-use std::process::Command;
-
 use super::{Site, counts, every_table};
 use crate::changes::{json, scene, tail};
 
@@ -41,7 +39,7 @@ fn a_null_is_not_replaced_with_a_later_default() {
         .set("value.converter.replace.null.with.default", "false");
     site.restart();
     let result = site.result(&["--repair"], "partly_verified");
-    assert_eq!(counts(&result["repair"]["remaining"]), "4 equal, 1 expired");
+    assert_eq!(counts(&result["repair"]["remaining"]), "5 equal");
     let records = tail(&site.scene, "people").complete().to_vec();
     for row in records.iter().map(|it| json(&it.value)["after"].clone()) {
         assert_eq!(row["consent"].is_null(), row["id"] == "a", "{row}");
@@ -106,7 +104,7 @@ fn only_a_mark_in_the_record_shows_its_owner() {
 }
 
 #[test]
-fn the_advised_snapshot_publishes_what_an_aged_topic_lacks() {
+fn a_repair_publishes_what_an_aged_topic_lacks() {
     let create = "alter table orders add amount numeric(4, 1) not null; insert into orders values (1, '', 1), (2, '', 2)";
     let mut site = Site::new("aged", create, |it| it.set("errors.tolerance", "all"));
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
@@ -118,11 +116,10 @@ fn the_advised_snapshot_publishes_what_an_aged_topic_lacks() {
 
     site.hide("update orders set amount = 3 where id = 3");
     let said = site.verify(&["--repair"]).expect(0).stdout;
-    let verdict = "verdict: partly verified: 2 rows have no record";
-    assert_in_order(&said, &["--wait", "--keys FILE", "--dismiss", verdict]);
-    assert!(!said.contains("no key differs"), "{said}");
-    let snapshot = said.lines().find(|line| line.ends_with("--wait")).unwrap();
-    let pasted = Command::new("sh").args(["-c", snapshot]).output().unwrap();
-    assert!(pasted.status.success(), "{pasted:?}");
+    let verdict = "verdict: partly verified: no key differs";
+    assert_in_order(
+        &said,
+        &["published 3 rows", "--keys FILE", "--dismiss", verdict],
+    );
     assert_eq!(counts(&site.result(&[], "partly_verified")), "3 equal");
 }

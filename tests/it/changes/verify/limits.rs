@@ -162,7 +162,7 @@ fn without_its_start_or_a_snapshot_a_topic_is_only_partly_verified() {
         "1 equal, 1 orphaned, 1 expired"
     );
     assert_eq!(counts(table(&result, "late")), "1 expired");
-    assert_eq!(counts(&result["repair"]["remaining"]), "1 equal, 2 expired");
+    assert_eq!(counts(&result["repair"]["remaining"]), "2 equal, 1 expired");
     let limits = result["limits"].to_string();
     assert!(
         limits.contains("lost its start") && limits.contains("snapshot.include.collection.list"),

@@ -57,17 +57,11 @@ impl Consumer {
         Agreement { equal, wrong }
     }
 
-    /// Removes the last record of `key` and all before it, as retention does. Returns how many live keys
-    /// have lost their last record.
-    pub(super) fn expire_through(&self, kafka: &Kafka, key: Key) -> usize {
+    /// Removes the last record of `key` and all before it, as retention does.
+    pub(super) fn expire_through(&self, kafka: &Kafka, key: Key) {
         let last = &self.keys[&key].record;
         let partition = (last.topic.clone(), last.partition);
         kafka.delete_records_before(&BTreeMap::from([(partition, last.kafka_offset + 1)]));
-        let records = self.keys.values().map(|live| &live.record);
-        records
-            .filter(|it| it.topic == last.topic && it.partition == last.partition)
-            .filter(|it| it.kafka_offset <= last.kafka_offset)
-            .count()
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::path::Path;
-use std::process::Command;
 use std::thread::JoinHandle;
 
 use super::consumer::Consumer;
@@ -121,28 +120,15 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// A lost insert looks like an expired record, so only the advised snapshot publishes its row.
+    /// A lost insert looks like an expired record, so the repair takes a snapshot.
     fn repair_aged_topic(&mut self) {
         let last = Key {
             table: Table::Accounts,
             id: self.rng.u32(QUIET),
         };
-        let expired = self.consumer.expire_through(&self.servers.kafka, last);
-        let output = self.repair(
-            0,
-            &format!(" {} rows have no record", expired + MISSING.len()),
-        );
-        self.expect_equal("the repair", |key| {
-            key.table == Table::Logins || !MISSING.contains(&key.id)
-        });
-        let Some(advice) = output.stdout.lines().find(|it| it.ends_with("--wait")) else {
-            let text = format!("no snapshot is advised: {output:?}");
-            return self.findings.breach(Breach::Misreported, text);
-        };
-        let pasted =
-            self.without_harm(|_| Command::new("sh").args(["-c", advice]).output().unwrap());
-        assert!(pasted.status.success(), "{advice}: {pasted:?}");
-        self.expect_equal("the advised snapshot", |_| true);
+        self.consumer.expire_through(&self.servers.kafka, last);
+        self.repair(0, "verdict: partly verified");
+        self.expect_equal("the repair", |_| true);
     }
 
     fn repair_after_default(&mut self, table: Table) {
