@@ -23,6 +23,8 @@ const COLUMNS: &str = "WITH RECURSIVE parts AS (SELECT number, atttypid, opclass
     AND amopstrategy = 3 AND amoplefttype = opcintype AND amoprighttype = opcintype) \
     SELECT json_build_object(\
     'base_type', CASE WHEN t.typtype = 'c' OR t.typtype = 'e' AND t.oid <> atttypid THEN t.oid::regtype::text END, \
+    'denied_schema', (SELECT nspname FROM pg_namespace n WHERE n.oid = t.typnamespace \
+    AND (t.typtype = 'c' OR t.typtype = 'e' AND t.oid <> atttypid) AND NOT has_schema_privilege(n.oid, 'USAGE')), \
     'index_type', CASE WHEN own.opcintype <> used.opcintype THEN format_type(used.opcintype, -1) END, \
     'collation', collid::regcollation::text, 'has_usual_equality', (used.amopopr = usual.amopopr) IS TRUE) \
     FROM parts JOIN types USING (number) JOIN pg_type t ON t.oid = types.oid AND t.typtype <> 'd' \
@@ -35,6 +37,8 @@ const COLUMNS: &str = "WITH RECURSIVE parts AS (SELECT number, atttypid, opclass
 pub(super) struct ColumnOrder {
     /// Postgres finds no operator for a domain over an enum, and cannot read an untyped literal as a composite.
     base_type: Option<String>,
+    /// The schema of `base_type`, if the role lacks `USAGE` on it.
+    pub(super) denied_schema: Option<String>,
     /// Set if the index has the operators of another type, such as those of `text` for a `citext`.
     index_type: Option<String>,
     /// Set if it differs from the column's.

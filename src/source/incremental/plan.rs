@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::order::ColumnOrder;
 use super::partition_tree::{PartitionTree, reader_of, rows_through, without_children};
 use super::{Key, Range, Wanted, key_of};
+use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::xid::Xid;
@@ -138,9 +139,15 @@ impl Plan {
         let names = RuleNames::of(table, &connector.tables);
         let (resolved, search_path, orders) = tokio::try_join!(
             ResolvedTable::read_as(session, connector, &relation, &names),
-            search_path(session, oid, &index.name),
+            search_path(session, oid, &index.name, user),
             ColumnOrder::read(session, oid, &index.name),
         )?;
+        if let Some(schema) = orders
+            .iter()
+            .find_map(|order| order.denied_schema.as_deref())
+        {
+            return Err(missing_usage(schema, user));
+        }
         relation.oid = 0;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
@@ -369,9 +376,26 @@ pub(super) fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
     reject_row_security(std::slice::from_ref(table), user, false).map_err(Failure::about_access)
 }
 
+/// For a `schema` that has the type or the operators of a key.
+pub(super) fn missing_usage(schema: &str, user: &str) -> Failure {
+    let schema = identifier(schema);
+    Failure::config(format!("the key's type needs USAGE on schema {schema}"))
+        .step(Step::sql(
+            "As the schema's owner, grant the privilege",
+            format!("GRANT USAGE ON SCHEMA {schema} TO {}", identifier(user)),
+        ))
+        .coded(LogCode::PostgresPrivilegeMissing)
+        .about_access()
+}
+
 /// A statement that makes the operators of the index visible, if it needs one. Otherwise `>` would compare
 /// a `citext` key as text, while `ORDER BY` uses its own order.
-async fn search_path(session: &Session, oid: u32, index: &str) -> Result<String, Failure> {
+async fn search_path(
+    session: &Session,
+    oid: u32,
+    index: &str,
+    user: &str,
+) -> Result<String, Failure> {
     let sql = format!(
         "SELECT DISTINCT jsonb_build_array(nspname, has_schema_privilege(n.oid, 'USAGE')) FROM pg_index \
          JOIN pg_class c ON c.oid = indexrelid JOIN pg_opclass o ON o.oid = ANY (indclass::oid[]) \
@@ -383,10 +407,10 @@ async fn search_path(session: &Session, oid: u32, index: &str) -> Result<String,
         .json("look for the key's operators", &sql)
         .await?;
     let statements = schemas.iter().map(|(schema, is_usable)| {
+        if !is_usable {
+            return Err(missing_usage(schema, user));
+        }
         let schema = identifier(schema);
-        let text = format!("the key's operators need USAGE on schema {schema}");
-        let denied = Failure::config(text).coded(LogCode::PostgresPrivilegeMissing);
-        is_usable.then_some(()).ok_or_else(|| denied.about_access())?;
         Ok(format!(
             "; SELECT set_config('search_path', concat_ws(', ', nullif(current_setting('search_path'), ''), {}), false)",
             literal(&schema)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::ambiguity::KeyType;
 use super::partition_tree::LocatedKey;
-use super::plan::Plan;
+use super::plan::{Plan, missing_usage};
 use super::{Key, Wanted};
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
@@ -16,7 +16,8 @@ use crate::source::tables::CapturedTable;
 
 /// For the column `$2` of the table `$1`: its base type with and without the modifier, whether it is a string,
 /// whether its input depends on the session, and whether equal values have one text.
-/// They do not with `citext`, floats, or a `numeric` without a scale.
+/// They do not with `citext`, floats, or a `numeric` without a scale. The last column has the type's schema if the role
+/// lacks `USAGE` on it, and is empty otherwise.
 const KEY_TYPE: &str = "WITH RECURSIVE types (oid, modifier) AS (SELECT atttypid, atttypmod FROM pg_attribute \
     WHERE attrelid = $1 AND attname = $2 UNION ALL SELECT typbasetype, greatest(modifier, typtypmod) \
     FROM types JOIN pg_type USING (oid) WHERE typtype = 'd') \
@@ -26,7 +27,9 @@ const KEY_TYPE: &str = "WITH RECURSIVE types (oid, modifier) AS (SELECT atttypid
     macaddr}'::regtype[]) OR oid = ANY ('{numeric,bpchar}'::regtype[]) AND modifier >= 0) AND NOT EXISTS (\
     SELECT FROM pg_collation WHERE NOT collisdeterministic AND oid IN (SELECT attcollation FROM pg_attribute \
     WHERE attrelid = $1 AND attname = $2 UNION SELECT unnest(indcollation::oid[]) FROM pg_index \
-    WHERE indrelid = $1 AND indisunique)) FROM types JOIN pg_type USING (oid) WHERE typtype <> 'd'";
+    WHERE indrelid = $1 AND indisunique)), coalesce((SELECT nspname::text FROM pg_namespace n \
+    WHERE n.oid = typnamespace AND NOT has_schema_privilege(n.oid, 'USAGE')), '') \
+    FROM types JOIN pg_type USING (oid) WHERE typtype <> 'd'";
 
 /// The class of SQLSTATEs for a value that its type rejects. Their messages quote it.
 const DATA_EXCEPTION: &str = "22";
@@ -56,7 +59,7 @@ impl KeySpeller {
         table: &CapturedTable,
     ) -> Result<Self, Failure> {
         let plan = Plan::new(session, connector, table, &Wanted::All).await?;
-        Self::with_plan(plan.ok_or_else(changed)?).await
+        Self::with_plan(plan.ok_or_else(changed)?, &connector.database.user).await
     }
 
     /// Like [`KeySpeller::open`], with the plan that the snapshot of the keys will have.
@@ -67,10 +70,10 @@ impl KeySpeller {
     ) -> Result<Self, Failure> {
         let wanted = Wanted::Keys(KeyTerms::default());
         let plan = Plan::new(session, connector, table, &wanted).await?;
-        Self::with_plan(plan.ok_or_else(changed)?).await
+        Self::with_plan(plan.ok_or_else(changed)?, &connector.database.user).await
     }
 
-    async fn with_plan(plan: Plan) -> Result<Self, Failure> {
+    async fn with_plan(plan: Plan, user: &str) -> Result<Self, Failure> {
         const ATTEMPT: &str = "read the key's types";
         let mut connection = plan.connect().await?;
         let mut columns = Vec::new();
@@ -80,13 +83,22 @@ impl KeySpeller {
             let sql = sql.replace("$2", &literal(name));
             let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
             let row = Vec::from_iter(rows.into_iter().flatten().flatten());
-            let [exact, base, is_text, depends_on_session, has_one_text] =
-                row.try_into().map_err(|_| changed())?;
+            let [
+                exact,
+                base,
+                is_text,
+                depends_on_session,
+                has_one_text,
+                denied_schema,
+            ] = row.try_into().map_err(|_| changed())?;
             if has_one_text != "t" {
                 return Err(Failure::config(format!(
                     "equal keys can have different texts in column {name}, with type {exact} and its \
                      collation, so a delete could hit a live row"
                 )));
+            }
+            if !denied_schema.is_empty() {
+                return Err(missing_usage(&denied_schema, user));
             }
             columns.push(KeyColumn {
                 name: name.clone(),
