@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(aged.leftover_rows(), Evidence::Absent);
         assert_eq!(aged.old_keys(), Evidence::Unknown);
         assert_eq!(
-            TableReport::refused(TableRefusal::other("no key")).leftover_rows(),
+            TableReport::refused(TableRefusal::unsupported("no key")).leftover_rows(),
             Evidence::Unknown
         );
     }

@@ -50,8 +50,8 @@ pub(crate) use decoder::check_change_keys;
 use evidence::ComparedRoot;
 use key_shape::RegistryAccess;
 pub(crate) use old_keys::OldKeyDeletion;
-pub(crate) use report::{KeyStatus, Report, TableKey, TableReport};
-use report::{RefusalCause, TableRefusal};
+use report::TableRefusal;
+pub(crate) use report::{KeyStatus, RefusalCause, Report, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
 pub(crate) use subjects::{SnapshotEffect, Subject};
@@ -241,13 +241,19 @@ impl<'w> Comparison<'w> {
             );
             refuse(
                 label,
-                TableRefusal::other(Diagnostic::new(UNPUBLISHED).step(step)),
+                TableRefusal::new(
+                    RefusalCause::Unpublished,
+                    Diagnostic::new(UNPUBLISHED).step(step),
+                ),
             );
         }
         let written = self.written_topics(&scope.left_behind).await?;
         for left in &scope.left_behind {
             if let Some(cause) = left.cause(&written) {
-                refuse(&left.label, TableRefusal::other(cause));
+                refuse(
+                    &left.label,
+                    TableRefusal::new(RefusalCause::FormerPartitions, cause),
+                );
             } else if let Some(root) = captured.partitioned.iter().find(|it| it.oid == left.root) {
                 report
                     .roots
@@ -274,7 +280,7 @@ impl<'w> Comparison<'w> {
         for (unit, topic) in candidates {
             match inspection.prepare(&session, unit, topic).await? {
                 Prepared::Table(table) => tables.push(*table),
-                Prepared::Refused(cause) => refuse(unit.label(), TableRefusal::other(cause)),
+                Prepared::Refused(refusal) => refuse(unit.label(), refusal),
                 Prepared::Outdated => _ = outdated.insert(unit.label().to_owned()),
             }
         }

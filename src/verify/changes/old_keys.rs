@@ -76,7 +76,7 @@ impl TableReport {
     /// Whether no repair can remove the records that a change of the table's key has left in its topic.
     pub(crate) fn keeps_old_keys(&self) -> bool {
         if let Some(refusal) = &self.refusal {
-            return refusal.message.steps.is_empty() && refusal.cause != RefusalCause::Unsteady;
+            return !refusal.cause.is_fixable();
         }
         // A key in another format, such as JSON under an Avro converter, counts as foreign.
         self.counts.contains_key(&KeyStatus::Foreign) || self.repair.has_other_key_bytes
@@ -85,11 +85,7 @@ impl TableReport {
     /// Whether no comparison will remove the rows whose deletes the topic lacks, although a new topic would get its
     /// deletes.
     pub(crate) fn keeps_deleted_rows(&self) -> bool {
-        self.keeps_old_keys()
-            && self
-                .refusal
-                .as_ref()
-                .is_some_and(|refusal| refusal.cause != RefusalCause::LacksOperations)
+        self.is_refused_for(RefusalCause::UnsupportedRecords)
     }
 
     /// Whether a key has a record that its later records do not replace, because they have another partition or
@@ -254,7 +250,7 @@ mod tests {
         nullable.risks.protected_nulls = 1;
         for (table, cause, is_lifted) in [
             (
-                TableReport::refused(TableRefusal::other("no key")),
+                TableReport::refused(TableRefusal::unsupported("no key")),
                 "no key",
                 false,
             ),

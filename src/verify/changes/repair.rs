@@ -115,6 +115,7 @@ impl Planner<'_> {
         let mut speller = match opened {
             Err(failure) if failure.class() == Class::Config => {
                 let cause = failure.to_string();
+                repair.steps = failure.diagnostic().steps;
                 repair.clear_rows();
                 repair.refuse(&cause, orphaned);
                 match harm {

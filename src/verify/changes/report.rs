@@ -6,7 +6,7 @@ use super::evidence::ComparedRoot;
 use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
 use super::subjects::{Subject, TopicSource};
-use crate::common::diagnostic::Diagnostic;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::observability::ComparisonVerdict as Verdict;
 use crate::source::incremental::Key;
 use crate::source::tables::TableVersion;
@@ -126,17 +126,47 @@ pub(crate) struct TableReport {
 
 #[derive(Debug)]
 pub(crate) struct TableRefusal {
-    pub(super) cause: RefusalCause,
+    pub(crate) cause: RefusalCause,
     pub(crate) message: Diagnostic,
 }
 
+/// Why a table cannot be compared, and so cannot be repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RefusalCause {
-    /// The publication lacks inserts, updates or deletes.
+pub(crate) enum RefusalCause {
+    /// The settings give it records that no comparison can match with its rows.
+    UnsupportedRecords,
+    /// The publication lacks only operations that the connector skips.
+    SkipsOperations,
+    /// The publication lacks inserts, updates or deletes that the connector wants.
     LacksOperations,
+    LacksPrivilege,
+    NoKey,
+    /// A mask or a filter no longer applies to it.
+    LostRule,
+    Unpublished,
+    /// A dropped or detached partition may have left rows in another topic.
+    FormerPartitions,
     /// The table's definition has changed during each try.
     Unsteady,
-    Other,
+    /// Any other error of configuration while its rows are read or converted. A snapshot would fail too.
+    Unreadable,
+}
+
+impl RefusalCause {
+    /// Whether the table can be compared later, without a change of the records that its consumers get.
+    pub(super) fn is_fixable(self) -> bool {
+        match self {
+            Self::UnsupportedRecords | Self::SkipsOperations => false,
+            Self::LacksOperations
+            | Self::LacksPrivilege
+            | Self::NoKey
+            | Self::LostRule
+            | Self::Unpublished
+            | Self::FormerPartitions
+            | Self::Unsteady
+            | Self::Unreadable => true,
+        }
+    }
 }
 
 impl TableRefusal {
@@ -147,8 +177,8 @@ impl TableRefusal {
         }
     }
 
-    pub(super) fn other(message: impl Into<Diagnostic>) -> Self {
-        Self::new(RefusalCause::Other, message)
+    pub(super) fn unsupported(message: impl Into<Diagnostic>) -> Self {
+        Self::new(RefusalCause::UnsupportedRecords, message)
     }
 }
 
@@ -174,6 +204,8 @@ pub(crate) struct Repair {
     pub(crate) may_be_shared: bool,
     /// How many keys cannot be repaired, by cause.
     pub(crate) refused: BTreeMap<String, u64>,
+    /// The steps after which its keys can be named.
+    pub(crate) steps: Vec<Step>,
     /// A delete would have other key bytes than its record, and creating a dropped partition again cannot help.
     pub(super) has_other_key_bytes: bool,
     /// A delete would go to another Kafka partition than a record of its key.
@@ -216,11 +248,10 @@ impl TableReport {
         counts.map(|(_, count)| count).sum()
     }
 
-    /// Whether it was not compared because the publication lacks operations that the connector does not skip.
-    pub(crate) fn lacks_wanted_operations(&self) -> bool {
-        self.refusal.as_ref().is_some_and(|refusal| {
-            refusal.cause == RefusalCause::LacksOperations && !refusal.message.steps.is_empty()
-        })
+    pub(crate) fn is_refused_for(&self, cause: RefusalCause) -> bool {
+        self.refusal
+            .as_ref()
+            .is_some_and(|refusal| refusal.cause == cause)
     }
 
     /// Whether some rows have no record, and a whole snapshot is wanted, does no harm and can complete.

@@ -18,6 +18,7 @@ use super::subjects::SnapshotEffect;
 use super::units::{Merged, Unit};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::common::xid::Xid;
 use crate::config::{Converter, SourceConnector};
 use crate::postgres::Session;
@@ -67,9 +68,15 @@ impl ComparedTable<'_> {
 
 pub(super) enum Prepared<'c> {
     Table(Box<ComparedTable<'c>>),
-    Refused(Diagnostic),
+    Refused(TableRefusal),
     /// Its definition has changed since it was listed.
     Outdated,
+}
+
+impl Prepared<'_> {
+    fn unsupported(cause: String) -> Self {
+        Self::Refused(TableRefusal::unsupported(cause))
+    }
 }
 
 /// What decides whether a table can be compared.
@@ -119,13 +126,23 @@ impl<'c> Inspection<'c> {
             "an Event Router takes its rows"
         } else if let Err(no_key) = &table.chunk_key {
             // Its remedy is for a snapshot.
-            no_key.reason.as_str()
+            return Err(TableRefusal::new(
+                RefusalCause::NoKey,
+                no_key.reason.as_str(),
+            ));
         } else if !self.captured.has_all_changes {
             let message =
                 Diagnostic::new(LACKS_OPERATIONS).steps(self.captured.widening_step.clone());
-            return Err(TableRefusal::new(RefusalCause::LacksOperations, message));
+            let cause = match self.captured.widening_step {
+                Some(_) => RefusalCause::LacksOperations,
+                None => RefusalCause::SkipsOperations,
+            };
+            return Err(TableRefusal::new(cause, message));
         } else if self.has_loss(table) {
-            "a mask or filter no longer applies to it; the connector's status has the remedy"
+            return Err(TableRefusal::new(
+                RefusalCause::LostRule,
+                "a mask or filter no longer applies to it; the connector's status has the remedy",
+            ));
         } else if self.has_override(table) {
             "snapshot.select.statement.overrides decides which of its rows are published"
         } else if !matches!(converters.value, Converter::Json(_) | Converter::Avro(_)) {
@@ -135,9 +152,9 @@ impl<'c> Inspection<'c> {
         } else {
             let topic = self.fixed_topic(table);
             let cause = "a transform routes its records by their content or time, or drops them";
-            return topic.ok_or_else(|| TableRefusal::other(cause));
+            return topic.ok_or_else(|| TableRefusal::unsupported(cause));
         };
-        Err(TableRefusal::other(cause))
+        Err(TableRefusal::unsupported(cause))
     }
 
     pub(super) fn fixed_topic(&self, table: &CapturedTable) -> Option<String> {
@@ -184,7 +201,12 @@ impl<'c> Inspection<'c> {
     ) -> Result<Prepared<'c>, Failure> {
         match self.prepare_unit(session, unit, topic).await {
             Err(failure) if failure.class() == Class::Config => {
-                Ok(Prepared::Refused(failure.diagnostic()))
+                let cause = if failure.code() == LogCode::PostgresPrivilegeMissing {
+                    RefusalCause::LacksPrivilege
+                } else {
+                    RefusalCause::Unreadable
+                };
+                Ok(Prepared::Refused(TableRefusal::new(cause, &failure)))
             }
             prepared => prepared,
         }
@@ -211,8 +233,10 @@ impl<'c> Inspection<'c> {
             }
         }
         let mut first = tables.remove(0);
-        if let Some(merged) = &unit.merged {
-            self.merge(&mut first, tables, merged).await?;
+        if let Some(merged) = &unit.merged
+            && let Err(cause) = self.merge(&mut first, tables, merged).await?
+        {
+            return Ok(Prepared::unsupported(cause));
         }
         if unit
             .tables()
@@ -224,20 +248,25 @@ impl<'c> Inspection<'c> {
         Ok(Prepared::Table(Box::new(first)))
     }
 
-    /// Makes `first` read the rows of its `siblings`, and recognize the records of all partitions.
+    /// Makes `first` read the rows of its `siblings`, and recognize the records of all partitions. The inner error
+    /// says why those cannot be compared.
     async fn merge(
         &self,
         first: &mut ComparedTable<'c>,
         siblings: Vec<ComparedTable<'c>>,
         merged: &Merged<'_>,
-    ) -> Result<(), Failure> {
-        let mut format = self
+    ) -> Result<Result<(), String>, Failure> {
+        let mut format = match self
             .format_under_name(&mut first.plan, &first.captured.name)
-            .await?;
+            .await?
+        {
+            Ok(format) => format,
+            Err(cause) => return Ok(Err(cause)),
+        };
         for table in siblings.iter().chain([&*first]) {
             let has_root_key = merged.root.key.as_ref() == Some(&table.plan.key);
             if !has_root_key || !format.has_fields_of(&table.format) {
-                return Err(Failure::config(format!(
+                return Ok(Err(format!(
                     "its partitions share the topic {}, but the records of {} have another key or \
                      other columns",
                     first.topic, table.captured.label
@@ -246,8 +275,13 @@ impl<'c> Inspection<'c> {
             format.accept_records_of(&table.format);
         }
         for former in &merged.former {
-            let probing = self.format_under_name(&mut first.plan, &former.name);
-            format.accept_records_of(&probing.await?);
+            match self
+                .format_under_name(&mut first.plan, &former.name)
+                .await?
+            {
+                Ok(of_former) => format.accept_records_of(&of_former),
+                Err(cause) => return Ok(Err(cause)),
+            }
         }
         first.format = Arc::new(format);
         for table in siblings {
@@ -258,7 +292,7 @@ impl<'c> Inspection<'c> {
                 encoder: table.encoder,
             });
         }
-        Ok(())
+        Ok(Ok(()))
     }
 
     /// The format that the table of `plan` would have with this name. A dropped partition has no plan.
@@ -266,16 +300,19 @@ impl<'c> Inspection<'c> {
         &self,
         plan: &mut Plan,
         (schema, table): &(String, String),
-    ) -> Result<Format, Failure> {
-        let layout = ValueLayout::of(self.connector, &plan.relation).map_err(Failure::config)?;
+    ) -> Result<Result<Format, String>, Failure> {
+        let layout = match ValueLayout::of(self.connector, &plan.relation) {
+            Ok(layout) => layout,
+            Err(cause) => return Ok(Err(cause)),
+        };
         let own = Arc::clone(&plan.relation);
         let renamed = Arc::make_mut(&mut plan.relation);
         renamed.schema.clone_from(schema);
         renamed.table.clone_from(table);
         let encoder = Encoder::new(self.connector, plan);
         plan.relation = own;
-        let format = Format::probe(&mut encoder?, plan, layout, self.former_databases).await?;
-        format.map_err(Failure::config)
+        let mut encoder = encoder?;
+        Format::probe(&mut encoder, plan, layout, self.former_databases).await
     }
 
     /// `others` are the tables that must not share its topic.
@@ -292,13 +329,20 @@ impl<'c> Inspection<'c> {
             return Ok(Prepared::Outdated);
         };
         if let Some(cause) = delete_refusal(connector, &plan, others) {
-            return Ok(Prepared::Refused(cause.into()));
+            return Ok(Prepared::unsupported(cause));
         }
-        let layout = ValueLayout::of(connector, &plan.relation).map_err(Failure::config)?;
+        let layout = match ValueLayout::of(connector, &plan.relation) {
+            Ok(layout) => layout,
+            Err(cause) => return Ok(Prepared::unsupported(cause)),
+        };
         let mut encoder = Encoder::new(connector, &plan)?;
-        let format = Format::probe(&mut encoder, &plan, layout, self.former_databases).await?;
+        let format = match Format::probe(&mut encoder, &plan, layout, self.former_databases).await?
+        {
+            Ok(format) => format,
+            Err(cause) => return Ok(Prepared::unsupported(cause)),
+        };
         Ok(Prepared::Table(Box::new(ComparedTable {
-            format: Arc::new(format.map_err(Failure::config)?),
+            format: Arc::new(format),
             without_snapshot: self.without_snapshot(captured),
             may_lack_rows: self.outdated.lacking_rows.contains(&captured.origin.oid),
             captured,

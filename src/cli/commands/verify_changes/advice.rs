@@ -14,7 +14,9 @@ use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{Config, SourceConnector, printable, table_expression};
 use crate::observability::{MarkKind, MarkedTable};
 use crate::records::null_defaults;
-use crate::verify::changes::{KeyStatus, Report, SnapshotEffect, TableReport, Verdict};
+use crate::verify::changes::{
+    KeyStatus, RefusalCause, Report, SnapshotEffect, TableReport, Verdict,
+};
 
 const SHARED_TOPIC: &str = "some records could be another connector's, and a repair or a tombstone would then \
     delete or overwrite its live rows";
@@ -77,14 +79,18 @@ pub(super) fn shared_topic_risk(outcome: &Outcome, connector: &SourceConnector) 
     Some(format!("{SHARED_TOPIC}; {detail}"))
 }
 
-/// The steps after which the tables that were not compared can be, each step once.
+/// The steps after which the refused tables can be compared, and the refused keys repaired, each step once.
 pub(super) fn refusal_steps(report: &Report) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let refusals = report
         .tables
         .values()
         .filter_map(|table| table.refusal.as_ref());
-    for step in refusals.flat_map(|refusal| &refusal.message.steps) {
+    let of_keys = report.tables.values().flat_map(|table| &table.repair.steps);
+    for step in refusals
+        .flat_map(|refusal| &refusal.message.steps)
+        .chain(of_keys)
+    {
         if steps.iter().all(|earlier| earlier.text != step.text) {
             steps.push(step.clone());
         }
@@ -410,8 +416,13 @@ impl Advice<'_> {
         }
         if found
             .iter()
-            .copied()
-            .any(TableReport::lacks_wanted_operations)
+            .any(|table| table.is_refused_for(RefusalCause::LacksPrivilege))
+        {
+            let purpose = "Once the role has the privilege, to repair the topic";
+            out.step(self.verify(purpose, &selection, &["--repair"]));
+        } else if found
+            .iter()
+            .any(|table| table.is_refused_for(RefusalCause::LacksOperations))
         {
             let purpose = "Once the publication has those operations, to repair the topic";
             out.step(self.verify(purpose, &selection, &["--repair"]));

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::marks::marks;
 use super::{Site, every_table};
 use crate::changes::{json, scene};
-use crate::support::advice::{Follower, paste};
+use crate::support::advice::{Follower, Step, paste};
 use crate::support::connector::write_files;
 use crate::support::registry::{CONFLUENT_API, Registry};
 use crate::support::table_oracle::problems;
@@ -310,4 +310,36 @@ fn an_upgrade_a_format_of_values_or_an_unwanted_snapshot_outdates_no_topic() {
     consumer::write(&bootstrap, &topic, last.key_text(), &*offset.to_string());
     let mut site = Site::start(site.scene, site.worker, site.connector);
     assert!(marks(&mut site).is_empty());
+}
+
+#[test]
+fn a_comparison_that_lacks_usage_on_the_schema_of_a_type_prints_the_grant() {
+    let create = "create schema extensions; create extension citext schema extensions;
+                  create schema pairs; create type pairs.pair as (x int, y int);
+                  create schema moods; create type moods.mood as enum ('sad', 'glad');
+                  create table named (id extensions.citext primary key); insert into named values ('a');
+                  create table paired (id pairs.pair primary key);
+                  create table felt (id moods.mood primary key); insert into felt values ('sad'), ('glad')";
+    let mut site = Site::new("usage", create, |file| {
+        file.set("include.unknown.datatypes", "true")
+    });
+    let role = format!("{}_verifier", site.scene.name);
+    site.scene.sql(&format!(
+        "create role {role} login replication password 'secret';
+         grant select on all tables in schema public to {role}"
+    ));
+    site.hide("delete from felt where id = 'sad'");
+    site.connector = site
+        .connector
+        .set("database.user", &role)
+        .set("database.password", "secret");
+    let result = site.result(&[], "different");
+    assert!(!result.to_string().contains(".v2"), "{result:#}");
+    let mut steps = Step::listed_in(&result);
+    steps.retain(|step| step.text.starts_with("GRANT USAGE"));
+    assert_eq!(steps.len(), 3, "{result:#}");
+    for step in steps {
+        site.scene.sql(&step.text);
+    }
+    site.result(&["--repair"], "repaired");
 }
