@@ -11,7 +11,8 @@
 //! | `publications` | Kept, then the configured one is added | Kept | The same |
 //! | `former_databases` | Kept, with the old name after a rename | The same | Kept, with the other database's name |
 //! | `stamp` | New | Kept (1) | As for a start |
-//! | `tables`, `lost_roots`, `snapshots.known` | Kept | Kept | Dropped |
+//! | `tables`, `lost_roots` | Kept | Kept | Dropped |
+//! | `snapshots.known` | Kept | Kept | Only the outdated topics count, by the names of their tables |
 //! | `hidden_names` | Kept | Kept | Kept, without OIDs and column numbers |
 //! | `snapshots.work` | Kept | Kept | The same |
 //! | `source_time_us` | Kept | Dropped if the LSN advances | The same |
@@ -119,7 +120,7 @@ impl OffsetState {
             // The OIDs of another database do not apply.
             None => {
                 ownership.recall(OwnTables::new());
-                snapshots.known = None;
+                snapshots.note_other_database();
             }
         }
         let at = stored.and_then(|stored| stored.position);

@@ -29,6 +29,24 @@ pub(crate) struct SnapshotMembers {
 }
 
 impl SnapshotMembers {
+    /// Precedes the text of `known` if its OIDs are those of another database. It is stored until the next listing.
+    pub(crate) const OF_OTHER_DATABASE: &str = "moved:";
+
+    /// Whether `known` has the tables of this database.
+    pub(crate) fn has_listing(&self) -> bool {
+        self.known
+            .as_ref()
+            .is_some_and(|text| !text.starts_with(Self::OF_OTHER_DATABASE))
+    }
+
+    pub(super) fn note_other_database(&mut self) {
+        if self.has_listing()
+            && let Some(text) = &mut self.known
+        {
+            *text = format!("{}{text}", Self::OF_OTHER_DATABASE).into();
+        }
+    }
+
     /// Whether a table of the initial load is still queued, has failed or was stopped.
     pub(crate) fn has_unfinished_load(&self) -> bool {
         let work = self.work.as_deref();

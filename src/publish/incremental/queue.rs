@@ -276,6 +276,7 @@ impl Queue {
     pub(super) fn dismiss_all(&mut self) {
         self.known.published.dismiss();
         self.known.dismiss(|_| true);
+        self.known.moved.clear();
         self.is_known_outdated = true;
     }
 

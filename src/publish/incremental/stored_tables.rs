@@ -39,7 +39,7 @@ pub(in crate::publish) async fn adopt_tables(
     if connector.change_events.is_none() {
         return Ok(Vec::new());
     }
-    if !replaces && ready.store.snapshots().current().known.is_some() {
+    if !replaces && ready.store.snapshots().current().has_listing() {
         return Ok(Vec::new());
     }
     let tables = list_tables(connector).await?;

@@ -63,6 +63,42 @@ fn a_row_that_was_deleted_in_the_new_cluster_is_reported_until_the_repair() {
 }
 
 #[test]
+fn old_keys_are_reported_in_the_new_cluster_until_they_are_deleted() {
+    const WIDEN_KEY: &str = "alter table orders alter id type bigint";
+    let with_schemas = |scene: &Scene| connector(scene).converters("schemas.enable", "true");
+    let mut scene = scene("moved");
+    let file = with_schemas(&scene);
+    publish_two_rows(&mut scene, &file);
+    scene.sql(WIDEN_KEY);
+    let mut walpost = Walpost::start(&scene.worker(), &[&file]).allowing_any_warning();
+    walpost.wait_streaming();
+    wait::until("the key has changed", wait::SOON, || {
+        walpost.get("/status").body.contains("its key has changed")
+    });
+    walpost.stop();
+    scene.drop_slot();
+    scene.postgres = Postgres::stranger();
+    scene.postgres.create_database(&scene.name);
+    scene.reconnect();
+    scene.sql(&format!(
+        "{ORDERS}; {WIDEN_KEY}; insert into orders values (1), (2)"
+    ));
+
+    let file = with_schemas(&scene);
+    let (mut walpost, mut follower, _) = resume(&mut scene, &file);
+    wait::until("the warning has survived", wait::SOON, || {
+        walpost.get("/status").body.contains("its key has changed")
+    });
+    let status = follower.follow(&mut walpost, scene.client()).unwrap();
+    let transcript = &follower.transcript;
+    assert!(transcript.contains("--delete-old-keys"), "{transcript}");
+    assert!(
+        !status.to_string().contains("its key has changed"),
+        "{transcript}"
+    );
+}
+
+#[test]
 fn the_slot_of_another_database_is_kept_and_repaired() {
     let mut scene = scene("moved");
     let file = connector(&scene).set("column.exclude.list", "public.orders.secret");

@@ -18,11 +18,12 @@ use super::known::entry::{Membership, Unprobed};
 use super::known::facts::ColumnMark;
 use super::known::{KnownTables, ListingScope};
 use crate::common::xid::Xid;
-use packed::Migrations;
+use crate::offset::SnapshotMembers;
+use packed::{Migrations, decode_causes, encode_causes};
 use published::Published;
 pub(super) use released::{GuardedTable, ReleasedNames, ReleasedRestriction, RestrictedTable};
 
-/// Each map has table OIDs as its keys.
+/// Each map but `moved` has table OIDs as its keys.
 #[derive(Serialize, Deserialize)]
 struct Encoded {
     lists: u32,
@@ -50,6 +51,9 @@ struct Encoded {
     guarded: BTreeMap<u32, GuardedTable>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unconfirmed: BTreeSet<u32>,
+    /// A bit for each cause, by `schema.table`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    moved: BTreeMap<String, u64>,
 }
 
 impl KnownTables {
@@ -77,12 +81,20 @@ impl KnownTables {
             detached: self.detached.clone(),
             guarded: self.released.guarded.clone(),
             unconfirmed: self.unconfirmed.clone(),
+            moved: self
+                .moved
+                .iter()
+                .map(|(table, causes)| (table.clone(), encode_causes(causes)))
+                .collect(),
         };
         serde_json::to_string(&encoded).ok().map(Arc::from)
     }
 
     /// Returns `None` if `text` is invalid.
     pub(crate) fn decode(text: &str) -> Option<Self> {
+        if let Some(text) = text.strip_prefix(SnapshotMembers::OF_OTHER_DATABASE) {
+            return Some(Self::decode(text)?.in_other_database());
+        }
         let encoded: Encoded = serde_json::from_str(text).ok()?;
         let mut known = Self::new(ListingScope {
             lists: encoded.lists,
@@ -110,6 +122,9 @@ impl KnownTables {
             guarded: encoded.guarded,
         };
         known.unconfirmed = encoded.unconfirmed;
+        for (table, bits) in encoded.moved {
+            known.moved.insert(table, decode_causes(bits));
+        }
         match encoded.published {
             Some(published) => known.published = published.into(),
             None => known.lacks_names = true,

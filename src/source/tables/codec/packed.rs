@@ -16,7 +16,7 @@
 //! OID, the hashes of the table's name, topic, key and drops, and the list of former topics. Each of those has the hashes
 //! of its topic, key and drops, and `has_old_keys`. Each hash of a key or of drops is XORed with the previous one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -80,7 +80,7 @@ impl Migrations {
         writer.size(marks.len());
         for (oid, mark) in &marks {
             writer.oid(*oid);
-            writer.number(mark.causes.iter().copied().map(bit).sum::<u64>());
+            writer.number(encode_causes(&mark.causes));
             writer.lsn(mark.lsn);
             let flags = u8::from(mark.has_snapshot_begun) + 2 * u8::from(mark.was_snapshot_queued);
             writer.number(if mark.is_progress_deferred { 0 } else { flags });
@@ -192,6 +192,17 @@ fn unpack_destinations(packed: &str, state: &mut KnownTables) -> Option<()> {
         state.entry(oid).definition.as_mut()?.destination = Some(stored);
     }
     Some(())
+}
+
+pub(super) fn encode_causes(causes: &BTreeSet<MarkCause>) -> u64 {
+    causes.iter().copied().map(bit).sum()
+}
+
+pub(super) fn decode_causes(bits: u64) -> BTreeSet<MarkCause> {
+    MarkCause::ALL
+        .into_iter()
+        .filter(|cause| bits & bit(*cause) != 0)
+        .collect()
 }
 
 fn bit(cause: MarkCause) -> u64 {
@@ -381,9 +392,8 @@ impl Reader {
         let bits: u64 = self.number()?;
         let lsn = self.lsn()?;
         let flags: u8 = self.number()?;
-        let causes = MarkCause::ALL.into_iter().filter(|it| bits & bit(*it) != 0);
         let mark = Mark {
-            causes: causes.collect(),
+            causes: decode_causes(bits),
             lsn,
             has_snapshot_begun: flags & 1 != 0,
             was_snapshot_queued: flags & 2 != 0,

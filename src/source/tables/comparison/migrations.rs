@@ -71,6 +71,7 @@ pub(super) fn compare(
             now.record_drops(table);
         }
     }
+    now.assign_moved_topics(captured);
     update_roots(connector, now, captured, &mut findings);
     findings.detached = now.record_detached(before, captured);
     now.published.update(captured);
@@ -89,6 +90,7 @@ fn carry_over(before: &KnownTables, now: &mut KnownTables) {
     let newer_layouts = before.layouts.iter().filter(|it| !it.precedes_listing);
     now.layouts = newer_layouts.cloned().collect();
     now.published = before.published.clone();
+    now.moved.clone_from(&before.moved);
     now.last_comparison = before.last_comparison.clone();
 }
 

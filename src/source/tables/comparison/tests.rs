@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::common::xid::Xid;
 use crate::observability::MarkCause;
+use crate::offset::SnapshotMembers;
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::listing::{
     Exposure, NoUsableKey, Origin, PartitionedTable, RecordShape, TableDefinition,
@@ -149,6 +150,26 @@ fn a_table_that_has_left_the_stream_for_a_while_is_marked_and_read() {
         outcome(|it| it.renamed = (Xid::new(9), 1)),
         (None, Vec::new())
     );
+}
+
+#[test]
+fn each_cause_survives_a_move_and_waits_for_the_table_of_its_name() {
+    for cause in MarkCause::ALL {
+        let mut known = known_after(vec![table(7)]);
+        known.raise(7, cause, 50);
+        let text = format!(
+            "{}{}",
+            SnapshotMembers::OF_OTHER_DATABASE,
+            known.encode().unwrap()
+        );
+        let mut known = KnownTables::decode(&text).unwrap();
+        assert!(!known.is_listed());
+
+        apply(&mut known, &listing(Vec::new()), 1);
+        apply(&mut known, &listing(vec![table(11)]), 1);
+        assert_eq!(known.causes(11).collect::<Vec<_>>(), [cause]);
+        assert!(known.moved.is_empty() && !known.is_marked(7) && !known.needs_snapshot(11));
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ pub(super) mod entry;
 pub(super) mod facts;
 pub(super) mod layouts;
 pub(super) mod marks;
+mod moved;
 pub(super) mod options;
 pub(super) mod published;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::codec::{ReleasedNames, ReleasedRestriction};
 use super::listing::CapturedTable;
 use crate::config::SourceConnector;
-use crate::observability::LastComparison;
+use crate::observability::{LastComparison, MarkCause};
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
 use facts::{EnumFact, StoredTable};
@@ -46,6 +47,8 @@ pub(crate) struct KnownTables {
     mark_count: usize,
     /// The OIDs of the tables whose restrictions an operator must confirm, because the offset has lost them.
     pub(super) unconfirmed: BTreeSet<u32>,
+    /// By `schema.table`, the causes of the outdated topics from another database, until a listing has their tables.
+    pub(crate) moved: BTreeMap<String, BTreeSet<MarkCause>>,
     /// What an earlier release has hidden, until the next listing.
     pub(super) released: ReleasedNames,
     /// The history of names. It is no part of the entries, because a name and its topic pass from table to table.
