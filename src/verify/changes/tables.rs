@@ -75,7 +75,7 @@ pub(super) enum Prepared<'c> {
 
 impl Prepared<'_> {
     fn unsupported(cause: String) -> Self {
-        Self::Refused(TableRefusal::unsupported(cause))
+        Self::Refused(TableRefusal::unsupported(Diagnostic::new(cause).redacted()))
     }
 }
 
