@@ -75,6 +75,10 @@ fn old_keys_are_reported_in_the_new_cluster_until_they_are_deleted() {
     wait::until("the key has changed", wait::SOON, || {
         walpost.get("/status").body.contains("its key has changed")
     });
+    // The offset that passes this change has the warning.
+    scene.sql("update orders set note = 'new' where id = 2");
+    let position = scene.position();
+    scene.wait_confirmed(position);
     walpost.stop();
     scene.drop_slot();
     scene.postgres = Postgres::stranger();
@@ -93,7 +97,7 @@ fn old_keys_are_reported_in_the_new_cluster_until_they_are_deleted() {
     let transcript = &follower.transcript;
     assert!(transcript.contains("--delete-old-keys"), "{transcript}");
     assert!(
-        !status.to_string().contains("its key has changed"),
+        status["connectors"][0]["marked_tables"].is_null(),
         "{transcript}"
     );
 }

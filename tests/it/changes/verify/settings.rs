@@ -318,7 +318,7 @@ fn a_comparison_that_lacks_usage_on_the_schema_of_a_type_prints_the_grant() {
                   create schema pairs; create type pairs.pair as (x int, y int);
                   create schema moods; create type moods.mood as enum ('sad', 'glad');
                   create table named (id extensions.citext primary key); insert into named values ('a');
-                  create table paired (id pairs.pair primary key);
+                  create table paired (id pairs.pair primary key); insert into paired values ('(1,2)');
                   create table felt (id moods.mood primary key); insert into felt values ('sad'), ('glad')";
     let mut site = Site::new("usage", create, |file| {
         file.set("include.unknown.datatypes", "true")
@@ -341,5 +341,6 @@ fn a_comparison_that_lacks_usage_on_the_schema_of_a_type_prints_the_grant() {
     for step in steps {
         site.scene.sql(&step.text);
     }
-    site.result(&["--repair"], "repaired");
+    let said = site.verify(&["--repair"]).expect(0).says(&["and 1 delete"]);
+    assert!(!said.stdout.contains("USAGE"), "{said:?}");
 }
