@@ -45,10 +45,30 @@ pub(crate) enum Gap {
     TimelineForked(Lsn),
     /// The stored offset belongs to another cluster, database or slot, or to a later timeline.
     Foreign {
-        what: &'static str,
+        part: ForeignPart,
         stored: String,
         here: String,
     },
+}
+
+/// The first part of an offset's identity that does not fit the connector's server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ForeignPart {
+    Cluster,
+    Database,
+    Slot,
+    Timeline,
+}
+
+impl ForeignPart {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cluster => "the database cluster with system identifier",
+            Self::Database => "database",
+            Self::Slot => "slot",
+            Self::Timeline => "timeline",
+        }
+    }
 }
 
 impl Gap {
@@ -130,8 +150,9 @@ impl Gap {
             .detail(format!(
                 "{stored}, but slot {slot:?} has other commits than those that were streamed up to there."
             )),
-            Gap::Foreign { what, stored, here } => Diagnostic::new(format!(
-                "the stored offset belongs to {what} {stored}, but this is {here}"
+            Gap::Foreign { part, stored, here } => Diagnostic::new(format!(
+                "the stored offset belongs to {} {stored}, but this is {here}",
+                part.name()
             )),
             Gap::TimelineForked(end) => Diagnostic::new("a lagging standby was promoted").detail(format!(
                 "{stored}, but the server's timeline forked at {end}, so {}.",

@@ -50,7 +50,7 @@ pub(crate) use codec::row_keys;
 use draft::Draft;
 pub(crate) use existing_rows::ExistingRowsLoss;
 use file::FileStore;
-pub(crate) use gap::{Gap, invalidating_setting, with_repair_of_deletes};
+pub(crate) use gap::{ForeignPart, Gap, invalidating_setting, with_repair_of_deletes};
 pub(crate) use hidden_names::{
     ColumnName, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
 };

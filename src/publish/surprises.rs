@@ -24,8 +24,8 @@ use crate::records::{
 };
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
-    Catalog, LastListing, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
-    instead_of_full_identity, with_planned_identities,
+    Catalog, IdentityConflict, LastListing, RuleNames, SelectedTables, TableRouting,
+    full_identity_conflict, instead_of_full_identity, with_planned_identities,
 };
 
 /// How many tables a finding names.
@@ -265,7 +265,7 @@ impl Surprise {
     }
 
     /// `conflict` is why the tables cannot have `REPLICA IDENTITY FULL`.
-    fn outcome(self, tables: Vec<String>, conflict: Option<&str>) -> Outcome {
+    fn outcome(self, tables: Vec<String>, conflict: Option<IdentityConflict>) -> Outcome {
         let or_full = match conflict {
             None => ", or use REPLICA IDENTITY FULL, which writes more WAL.".to_owned(),
             Some(conflict) => format!(". {}", instead_of_full_identity(conflict)),

@@ -13,7 +13,7 @@ use crate::records::{
 };
 use crate::source::catalog::Table;
 use crate::source::{
-    Catalog, RuleNames, SelectedTables, UnqualifiedRules, full_identity_conflict,
+    Catalog, IdentityConflict, RuleNames, SelectedTables, UnqualifiedRules, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
 };
 
@@ -102,7 +102,7 @@ async fn unskipped(
             by_conflict.entry(conflict).or_default().extend(lacking);
         }
     }
-    let warning = |(conflict, tables): (Option<&str>, Vec<String>)| {
+    let warning = |(conflict, tables): (Option<IdentityConflict>, Vec<String>)| {
         let remedy = conflict.map_or_else(
             || {
                 "Set REPLICA IDENTITY FULL, which writes more WAL, or remove the property."

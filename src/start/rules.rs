@@ -8,7 +8,9 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{OffsetMismatch, SnapshotMode};
-use crate::offset::{Gap, Mode, NextStep, Partial, SlotFacts, SnapshotState, StoredOffset};
+use crate::offset::{
+    ForeignPart, Gap, Mode, NextStep, Partial, SlotFacts, SnapshotState, StoredOffset,
+};
 use crate::postgres::literal;
 
 /// Decides whether a connector for an outbox or for change events creates the slot, takes a
@@ -123,20 +125,19 @@ impl StartupState<'_> {
         let identity = self.stored?.identity.as_ref()?;
         let server = self.server;
         let timelines = (identity.timeline.to_string(), server.timeline.to_string());
-        let (what, stored, here) = if identity.system_id != server.system_id {
-            let what = "the database cluster with system identifier";
-            (what, &identity.system_id, &server.system_id)
+        let (part, stored, here) = if identity.system_id != server.system_id {
+            (ForeignPart::Cluster, &identity.system_id, &server.system_id)
         } else if identity.database != server.database {
-            ("database", &identity.database, &server.database)
+            (ForeignPart::Database, &identity.database, &server.database)
         } else if identity.slot != self.policy.slot {
-            ("slot", &identity.slot, &self.policy.slot)
+            (ForeignPart::Slot, &identity.slot, &self.policy.slot)
         } else if identity.timeline > server.timeline {
-            ("timeline", &timelines.0, &timelines.1)
+            (ForeignPart::Timeline, &timelines.0, &timelines.1)
         } else {
             return None;
         };
         Some(Gap::Foreign {
-            what,
+            part,
             stored: stored.clone(),
             here: here.clone(),
         })

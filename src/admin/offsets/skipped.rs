@@ -5,7 +5,9 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::offset::{Gap, Mode, OffsetStore, SnapshotState, StoredOffset, with_repair_of_deletes};
+use crate::offset::{
+    ForeignPart, Gap, Mode, OffsetStore, SnapshotState, StoredOffset, with_repair_of_deletes,
+};
 use crate::postgres::{ServerIdentity, Session};
 use crate::records::id_header;
 use crate::source::SlotState;
@@ -167,9 +169,11 @@ fn delivered(facts: &StartupFacts, policy: &Policy) -> Result<Delivered, Failure
             Delivered::Unknown("the server was restored to before the previous offset")
         }
         // Another slot of the same database has the same WAL.
-        (_, (Some(Gap::Foreign { what, .. }), _)) if what != "slot" => Delivered::Unknown(
-            "the previous offset belongs to another cluster, database or timeline",
-        ),
+        (_, (Some(Gap::Foreign { part, .. }), _)) if part != ForeignPart::Slot => {
+            Delivered::Unknown(
+                "the previous offset belongs to another cluster, database or timeline",
+            )
+        }
         (Some(offset), _) => Delivered::UpTo(offset),
     })
 }

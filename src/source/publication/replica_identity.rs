@@ -5,6 +5,8 @@
 //! Only code that asks this module may advise `REPLICA IDENTITY FULL`. `records` cannot, so the pipeline logs
 //! that advice beside the error of `records`.
 
+use std::fmt;
+
 use super::coverage::lock_wait;
 use super::with_manual_steps;
 use crate::common::diagnostic::{Diagnostic, Step};
@@ -16,7 +18,29 @@ use crate::source::catalog::{Catalog, Key, Publication, Table};
 use crate::source::change_events::publication::needs_identity;
 use crate::source::slot::ReplicationSlot;
 
-const ROW_FILTER_CONFLICT: &str = "its row filter may use columns outside the identity";
+/// Why Postgres would reject updates and deletes of a table with some identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IdentityConflict {
+    ColumnList,
+    DeferrableKey,
+    RowFilter,
+    NoColumns,
+    GeneratedColumn,
+}
+
+impl fmt::Display for IdentityConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ColumnList => "its column list would not cover the identity",
+            Self::DeferrableKey => "its primary key is deferrable",
+            Self::RowFilter => "its row filter may use columns outside the identity",
+            Self::NoColumns => "no column would identify its rows",
+            Self::GeneratedColumn => {
+                "the identity would have a generated column that is not published"
+            }
+        })
+    }
+}
 
 /// An identity that a table or partition could have.
 #[derive(Clone, Copy)]
@@ -58,13 +82,13 @@ impl<'t> Identity<'t> {
     }
 
     /// Why Postgres would reject updates and deletes under a publication that publishes them.
-    fn conflict(self, root: &Table, publication: &Publication) -> Option<&'static str> {
+    fn conflict(self, root: &Table, publication: &Publication) -> Option<IdentityConflict> {
         let is_full = self.setting == 'f';
         if !self.is_usable(root, publication) {
             return Some(match self.key {
-                None if !is_full => "no column would identify its rows",
-                Some(key) if !key.is_immediate => "its primary key is deferrable",
-                _ => "the identity would have a generated column that is not published",
+                None if !is_full => IdentityConflict::NoColumns,
+                Some(key) if !key.is_immediate => IdentityConflict::DeferrableKey,
+                _ => IdentityConflict::GeneratedColumn,
             });
         }
         let covers = |list: &Vec<String>| {
@@ -73,9 +97,9 @@ impl<'t> Identity<'t> {
         };
         publication.members_of(self.table).find_map(|member| {
             if !member.column_list.as_ref().is_none_or(covers) {
-                Some("its column list would not cover the identity")
+                Some(IdentityConflict::ColumnList)
             } else if member.has_row_filter && !is_full {
-                Some(ROW_FILTER_CONFLICT)
+                Some(IdentityConflict::RowFilter)
             } else {
                 None
             }
@@ -110,7 +134,7 @@ pub(crate) fn full_identity_conflict(
     table: &Table,
     own: &Publication,
     all: &[Publication],
-) -> Option<&'static str> {
+) -> Option<IdentityConflict> {
     table.with_partitions().find_map(|part| {
         let others = all
             .iter()
@@ -148,7 +172,7 @@ pub(crate) async fn toast_remedy(
 }
 
 /// A sentence that explains why a message does not advise a full identity.
-pub(crate) fn instead_of_full_identity(conflict: &str) -> String {
+pub(crate) fn instead_of_full_identity(conflict: IdentityConflict) -> String {
     format!(
         "With a full replica identity, Postgres would reject updates under a publication, because \
          {conflict}."
@@ -288,7 +312,7 @@ fn wider_identity(
             // A row filter can use only columns of the present identity, which stay.
             identity
                 .conflict(root, publication)
-                .is_some_and(|conflict| conflict != ROW_FILTER_CONFLICT)
+                .is_some_and(|conflict| conflict != IdentityConflict::RowFilter)
         });
     if has_conflict {
         return None;
