@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, Offset, OffsetStore, StoredOffset, codec};
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, warn};
 
 /// Stands for the OID of a table that was last seen in another database.
 pub(crate) const UNKNOWN_OID: u32 = 0;
@@ -137,18 +136,12 @@ impl HiddenNames {
     }
 
     /// Returns the names in an offset's `metadata`. OIDs count only if the offset `is_of_this_database`.
+    /// Unreadable names count as none, for the operator who replaces them; [`OffsetStore::load`] rejects them.
     pub(super) fn of(metadata: &Metadata, is_of_this_database: bool) -> Self {
         let Some(text) = &metadata.hidden_names else {
             return Self::default();
         };
-        let mut names: Self = serde_json::from_str(text).unwrap_or_else(|_| {
-            warn!(
-                LogCode::OffsetInvalid,
-                "the offset has an invalid list of hidden columns; check that the column rules and row \
-                 filters still hide what they should"
-            );
-            Self::default()
-        });
+        let mut names: Self = serde_json::from_str(text).unwrap_or_default();
         if !is_of_this_database {
             names.displaced.clear();
             for table in names.tables.values_mut() {
@@ -213,6 +206,13 @@ impl Offset {
     pub(crate) fn hidden_names(&self, is_of_this_database: bool) -> HiddenNames {
         HiddenNames::of(&self.metadata, is_of_this_database)
     }
+
+    pub(super) fn has_unreadable_hidden_names(&self) -> bool {
+        self.metadata
+            .hidden_names
+            .as_deref()
+            .is_some_and(|text| serde_json::from_str::<HiddenNames>(text).is_err())
+    }
 }
 
 impl OffsetStore {
@@ -274,6 +274,24 @@ mod tests {
     #[test]
     fn the_stored_text_is_read_and_written_unchanged() {
         assert_eq!(decode(true).encode().as_deref(), Some(STORED));
+    }
+
+    #[test]
+    fn a_member_of_another_shape_is_unreadable() {
+        use serde_json::{Map, json};
+        for (member, is_unreadable) in [
+            (json!(STORED), false),
+            (json!(&STORED[..40]), true),
+            (json!(STORED.replace("partial", "unknown")), true),
+            (json!(""), true),
+            (json!(7), true),
+            (json!({"rules": 9}), true),
+        ] {
+            let members = Map::from_iter([(codec::names::HIDDEN_NAMES.to_owned(), member)]);
+            let offset = codec::decode(members);
+            assert_eq!(offset.has_unreadable_hidden_names(), is_unreadable);
+        }
+        assert!(!codec::decode(Map::new()).has_unreadable_hidden_names());
     }
 
     #[test]

@@ -332,8 +332,14 @@ impl OffsetStore {
     /// # Errors
     /// `Gap` if the stored offset is invalid, `Config` if it was stored with another `change.events`.
     pub(crate) async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
-        self.load_in_any_mode().await?;
+        let stored = self.load_in_any_mode().await?;
         self.verify_loaded_mode()?;
+        if self
+            .loaded()
+            .is_some_and(Offset::has_unreadable_hidden_names)
+        {
+            return Err(self.unreadable_names_failure(stored.as_ref()));
+        }
         Ok(self
             .loaded()
             .and_then(|own| own.position_in(self.state.mode)))

@@ -18,6 +18,11 @@ const WITHOUT_TABLES: &str = "Without the list of tables, walpost forgets rename
     incremental snapshots and lost masks or filters. Before any snapshot or repair, check that the table lists \
     and column rules match the current names.";
 
+/// What an operator must do before replacing unreadable hidden names.
+const WITHOUT_NAMES: &str = "Without that list, walpost cannot notice that a hidden column or table was renamed or \
+    copied, or has lost its row filter. Check that the exclude lists, column rules, transforms and the publication \
+    hide what they should, under the current names and under those of the undelivered changes.";
+
 /// Why an offset that cannot be read is replaced by [`replacement_steps`], and in no other way.
 pub(super) const REPLACEMENT_LOSSES: &str = "An offset at the slot's confirmed_flush_lsn keeps the events in the \
     slot. A later LSN loses the events before it, and a reset of the offset can lose those of deleted rows if \
@@ -147,12 +152,48 @@ impl OffsetStore {
                 message = warning.as_field()
             );
         }
+        if self
+            .loaded()
+            .is_some_and(Offset::has_unreadable_hidden_names)
+        {
+            let warning =
+                Diagnostic::new("replaced an offset whose list of hidden names was unreadable")
+                    .detail(WITHOUT_NAMES);
+            warn!(
+                LogCode::OffsetInvalid,
+                connector = self.connector.as_str(),
+                message = warning.as_field()
+            );
+        }
         Ok(())
+    }
+
+    /// The error for an offset whose hidden names are unreadable. A start would accept the present names, and
+    /// could thus publish a hidden value.
+    pub(super) fn unreadable_names_failure(&self, stored: Option<&StoredOffset>) -> Failure {
+        let failure = Failure::gap(format!(
+            "the list of hidden names ({}) in the offset of {:?} in {} is unreadable",
+            codec::names::HIDDEN_NAMES,
+            self.connector,
+            self.describe()
+        ))
+        .coded(LogCode::OffsetInvalid)
+        .detail(WITHOUT_NAMES);
+        let Some(lsn) = streaming_lsn(stored) else {
+            return with_new_snapshot(failure);
+        };
+        with_patch_advice(failure, lsn).step(
+            Step::walpost_with_operands(
+                "After that check, replace the offset, which skips nothing but repeats a partly delivered transaction",
+                &["offsets", "set"],
+                &[&lsn.to_string()],
+            )
+            .manual(),
+        )
     }
 
     /// The error for an offset whose tables record is missing or damaged.
     pub(super) fn missing_tables_failure(&self, stored: Option<&StoredOffset>) -> Failure {
-        let streaming = stored.filter(|stored| stored.snapshot != SnapshotState::Unfinished);
         let failure = Failure::gap(format!(
             "the record that lists the tables of the offset of {:?} in {} is missing or damaged",
             self.connector,
@@ -164,24 +205,36 @@ impl OffsetStore {
                  instead of replacing the offset.",
         )
         .detail(WITHOUT_TABLES);
-        let Some(at) = streaming.and_then(|stored| stored.position) else {
-            return failure
-                .step(Step::walpost("Delete the offset", &["offsets", "reset"]))
-                .step(Step::temporary_setting(
-                    "Take a snapshot at the next start",
-                    "snapshot.mode",
-                    "always",
-                ));
+        let Some(lsn) = streaming_lsn(stored) else {
+            return with_new_snapshot(failure);
         };
-        failure
-            .detail(format!(
-                "In a cluster, PATCH the connector's offsets with {{\"lsn\":{}}} to replace the offset.",
-                at.lsn().as_u64()
-            ))
-            .step(Step::walpost_with_operands(
-                "Replace the offset, which skips nothing but repeats a partly delivered transaction",
-                &["offsets", "set"],
-                &[&at.lsn().to_string()],
-            ))
+        with_patch_advice(failure, lsn).step(Step::walpost_with_operands(
+            "Replace the offset, which skips nothing but repeats a partly delivered transaction",
+            &["offsets", "set"],
+            &[&lsn.to_string()],
+        ))
     }
+}
+
+/// `None` during a snapshot, which an offset at any LSN would abandon.
+fn streaming_lsn(stored: Option<&StoredOffset>) -> Option<Lsn> {
+    let streaming = stored.filter(|stored| stored.snapshot != SnapshotState::Unfinished)?;
+    Some(streaming.position?.lsn())
+}
+
+fn with_new_snapshot(failure: Failure) -> Failure {
+    failure
+        .step(Step::walpost("Delete the offset", &["offsets", "reset"]))
+        .step(Step::temporary_setting(
+            "Take a snapshot at the next start",
+            "snapshot.mode",
+            "always",
+        ))
+}
+
+fn with_patch_advice(failure: Failure, lsn: Lsn) -> Failure {
+    failure.detail(format!(
+        "In a cluster, PATCH the connector's offsets with {{\"lsn\":{}}} to replace the offset.",
+        lsn.as_u64()
+    ))
 }

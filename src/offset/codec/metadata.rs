@@ -1,5 +1,5 @@
 //! The members with the prefix `walpost_`. Connect allows only primitive values, so a structure is
-//! stored as JSON text. An invalid member counts as absent, except for the possible losses.
+//! stored as JSON text. An invalid member counts as absent, except for the possible losses and the hidden names.
 
 use std::sync::Arc;
 
@@ -37,7 +37,9 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
         },
         tables: text(names::TABLES).map(Arc::from),
         lost_roots: text(names::LOST_ROOTS).map(Arc::from),
-        hidden_names: text(names::HIDDEN_NAMES).map(Arc::from),
+        hidden_names: members
+            .get(names::HIDDEN_NAMES)
+            .map(|member| Arc::from(member.as_str().unwrap_or_default())),
         snapshots: SnapshotMembers {
             work: text(names::WORK).map(Arc::from),
             known: text(names::KNOWN).map(Arc::from),

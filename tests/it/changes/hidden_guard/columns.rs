@@ -3,7 +3,8 @@
 use serde_json::json;
 
 use super::{ACCEPT_LIST, EXCLUDE_LIST, STRATEGY, Site, TABLE_LIST, alternative_in, setting_in};
-use crate::support::{Scene, wait};
+use crate::support::advice::{Step, exit_message, paste, wait_for_disconnect};
+use crate::support::{Scene, consumer, wait};
 
 const HIDDEN_NAMES: &str = "walpost_hidden_names";
 
@@ -33,6 +34,35 @@ fn a_renamed_column_stops_until_the_file_hides_or_accepts_it() {
     let mut walpost = site.start();
     assert_eq!(site.changes("item"), "r1 c2 c3");
     assert_eq!(site.rows("item")[2]["code"], "shown");
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn unreadable_hidden_names_stop_a_start_until_the_offset_is_replaced() {
+    let mut site = Site::new("unreadable");
+    let walpost = site.start();
+    site.stop(walpost);
+    let bootstrap = site.scene.kafka.bootstrap();
+    let topic = site.scene.offset_topic();
+    let last = consumer::read(&bootstrap, &[&topic]).pop().unwrap();
+    let mut offset = last.json();
+    assert!(offset[HIDDEN_NAMES].is_string());
+    offset[HIDDEN_NAMES] = "{".into();
+    consumer::write(&bootstrap, &topic, last.key_text(), &*offset.to_string());
+    site.sql("alter table item rename ssn to tax_id; insert into item values (2, 'b', $secret)");
+
+    site.run(&["check"]).expect(3).says(&[HIDDEN_NAMES]);
+    let mut walpost = site.spawn();
+    walpost.expect_exit(3, &[HIDDEN_NAMES, "offset_invalid"]);
+    let steps = Step::logged_in(&exit_message(&mut walpost));
+    assert_eq!(steps.len(), 1, "{steps:?}");
+    wait_for_disconnect(site.scene.client());
+
+    paste(&steps[0].text, 0).expect(0);
+    site.set(EXCLUDE_LIST, "public.item.tax_id");
+    let mut walpost = site.start();
+    assert_eq!(site.changes("item"), "r1 c2");
     walpost.stop();
     site.assert_secret_is_in_no_topic();
 }
