@@ -58,8 +58,8 @@ pub(crate) use horizon::{
     ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch,
     FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor, LogHistory, MissingEvents,
     NewestRow, OutboxLoss, OutboxLossKind, ROWS_DELETED, ReadPartition, RecoveryMark, RowChecksum,
-    RowScope, StoredRouting, TableBaseline, UnverifiedPeriod, VerifiedPosition, VerifiedRouting,
-    Witness, XidRanges, XminSample, event_key,
+    RowScope, SkippedRows, StoredRouting, TableBaseline, UnverifiedPeriod, VerifiedPosition,
+    VerifiedRouting, Witness, XidRanges, XminSample, event_key,
 };
 use kafka::KafkaStore;
 pub(crate) use lineage::{Lineage, LoadedOffsets, Location};

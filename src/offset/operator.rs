@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 use super::draft::Draft;
 use super::others::ReadScope;
 use super::{
-    Adoption, Mode, Offset, OffsetStore, PossibleLoss, SnapshotState, StoredOffset, codec,
+    Adoption, Mode, Offset, OffsetStore, PossibleLoss, SkippedRows, SnapshotState, StoredOffset,
+    codec,
 };
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
@@ -64,6 +65,13 @@ impl OffsetStore {
             }
             loaded => loaded,
         }
+    }
+
+    /// Makes the offset that replaces the loaded one remember the `rows` that it may skip.
+    pub(crate) fn note_skipped_rows(&self, rows: SkippedRows) {
+        self.state
+            .horizon
+            .update(|horizon| horizon.skipped = Some(rows));
     }
 
     /// Overwrites the offset with an LSN that the operator chose.

@@ -94,7 +94,11 @@ impl Outbox {
     /// Sets the offset of the stopped connector to the end of the WAL.
     pub(crate) fn skip_backlog(&mut self) {
         let end = self.scene.position();
-        let lsn = format!("{:X}/{:X}", end >> 32, end & 0xffff_ffff);
+        self.set_offset(end);
+    }
+
+    pub(crate) fn set_offset(&self, position: i64) {
+        let lsn = format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff);
         let mut files = super::connector::write_files(&self.worker, &[&self.connector]);
         files.splice(..0, ["offsets".to_owned(), "set".to_owned()]);
         files.push(lsn);

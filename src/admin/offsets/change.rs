@@ -81,6 +81,9 @@ impl OffsetChange {
         if let Some(lsn) = new_lsn
             && change.check.skips_events(source, previous.as_ref(), lsn)
         {
+            if Mode::of(source) == Mode::Outbox {
+                store.note_skipped_rows(change.check.skipped_rows(&session, source, lsn).await?);
+            }
             store.possible_losses().raise(match Mode::of(source) {
                 Mode::Outbox => PossibleLoss::ExistingRows(ExistingRowsLoss::OffsetSet),
                 Mode::ChangeEvents => PossibleLoss::Gap,

@@ -1,19 +1,24 @@
-//! Warns when a change of a source's offset makes its next start skip events.
+//! Finds what a change of a source's offset makes its next start skip, and warns about it.
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
+use crate::common::xid::{FullXid, XidTime};
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{
-    ForeignPart, Gap, Mode, OffsetStore, SnapshotState, StoredOffset, with_repair_of_deletes,
+    ExistingRowsLoss, ForeignPart, Gap, Mode, OffsetStore, SkippedRows, SnapshotState,
+    StoredOffset, with_repair_of_deletes,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::records::id_header;
-use crate::source::SlotState;
+use crate::source::{Server, SlotState};
 use crate::start::{
     Decision, Gatherer, Policy, Purpose, SlotFate, StartupFacts, location, slot_owner,
 };
+
+/// How long a transaction is assumed to stay open at most, if the offset has no samples, as Debezium's.
+const LONGEST_TRANSACTION_MS: i64 = 3_600_000;
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
 /// an offset that cannot be read.
@@ -82,6 +87,30 @@ impl SkipCheck {
                 Some(lsn) > stored.map(|at| at.lsn()).or(self.confirmed)
             }
         }
+    }
+
+    /// The outbox rows that an offset at `lsn` may skip, with those of an earlier warning.
+    pub(super) async fn skipped_rows(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        lsn: Lsn,
+    ) -> Result<SkippedRows, Failure> {
+        let Ok(facts) = &self.facts else {
+            return Ok(SkippedRows::default());
+        };
+        let mut rows = undelivered_rows(facts, &Policy::of(connector)).unwrap_or_default();
+        if lsn <= facts.server.wal_position {
+            let sql = "SELECT txid_snapshot_xmax(txid_current_snapshot())";
+            let xid = FullXid::new(session.number("read the next transaction id", sql).await?);
+            if xid < rows.since.xid {
+                // The server was restored, and uses the ids of delivered transactions again.
+                rows = SkippedRows::default();
+            }
+            let time_us = Server::new(session).commit_clock_us().await?;
+            rows.until = Some(XidTime::new(xid, time_us / 1_000));
+        }
+        Ok(rows)
     }
 
     /// Call it once `store` has the new offset.
@@ -175,6 +204,43 @@ fn delivered(facts: &StartupFacts, policy: &Policy) -> Result<Delivered, Failure
             )
         }
         (Some(offset), _) => Delivered::UpTo(offset),
+    })
+}
+
+/// The outbox rows that the stored offset does not show as delivered; `None` if that can be any row.
+fn undelivered_rows(facts: &StartupFacts, policy: &Policy) -> Option<SkippedRows> {
+    let offset = facts.stored.as_ref()?.position?;
+    let (gap, _) = facts.gap(policy).ok()?;
+    let delivered = match &gap {
+        Some(Gap::TimelineForked(fork)) => *fork,
+        Some(
+            Gap::OffsetPastWalEnd
+            | Gap::WalDiffers
+            | Gap::Foreign {
+                part: ForeignPart::Timeline,
+                ..
+            },
+        ) => return None,
+        _ if facts.has_unfinished_snapshot() => return None,
+        _ => offset.lsn(),
+    };
+    let rows = match facts.stored_existing_rows_loss() {
+        Some(ExistingRowsLoss::OffsetSet) => SkippedRows {
+            until: None,
+            ..facts.horizon.skipped.clone()?
+        },
+        Some(_) => return None,
+        None if facts.horizon.samples.is_empty() && delivered == offset.lsn() => {
+            SkippedRows::after_time(offset.commit()?.time_us / 1_000 - LONGEST_TRANSACTION_MS)
+        }
+        None => facts.horizon.rows_after(delivered),
+    };
+    Some(match gap {
+        Some(Gap::Foreign {
+            part: ForeignPart::Cluster | ForeignPart::Database,
+            ..
+        }) => rows.without_transaction_ids(),
+        _ => rows,
     })
 }
 

@@ -14,6 +14,7 @@ mod encoding;
 mod followed_topic;
 mod log_history;
 mod outbox_loss;
+mod skipped;
 mod tracker;
 mod verified;
 mod xid_ranges;
@@ -31,6 +32,7 @@ pub(crate) use delivered::{ComparedEvents, DeliveredEvents, EventBatch, event_ke
 pub(crate) use followed_topic::{FollowedTopic, LogAnchor, ReadPartition};
 pub(crate) use log_history::LogHistory;
 pub(crate) use outbox_loss::{OutboxLoss, OutboxLossKind};
+pub(crate) use skipped::SkippedRows;
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
     ChangeCounts, MissingEvents, NewestRow, ROWS_DELETED, RowChecksum, TableBaseline,
@@ -168,6 +170,8 @@ pub(crate) struct Horizon {
     /// When background verification last found that rows were deleted before it could compare them. Such an
     /// application does not delete its oldest rows first, so a witness proves nothing about a gap.
     pub(crate) vanished_ms: Option<i64>,
+    /// What `offsets set` has last skipped. It counts only while the offset has the warning about that.
+    pub(crate) skipped: Option<SkippedRows>,
     pub(crate) open_cause: Option<OutboxLoss>,
     /// The OIDs of the catalog rows that published tables late, if an operator has accepted their losses. A start
     /// would report those tables again until the slot's `catalog_xmin` has passed them.

@@ -23,7 +23,7 @@ use super::{Prepared, slot_creation, slot_replay, snapshot};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::offset::{Horizon, Witness};
+use crate::offset::{Horizon, SkippedRows, Witness};
 use crate::postgres::{Session, SessionPermit};
 use crate::publish::context::{Context, Learned};
 use crate::publish::pipeline::dead_letters::ReadFrom;
@@ -293,6 +293,10 @@ impl Recovery {
             horizon.witnesses = witnesses.into_iter().map(moved).collect();
             horizon.samples.clear();
             horizon.held.clear();
+            horizon.skipped = horizon
+                .skipped
+                .as_ref()
+                .map(SkippedRows::without_transaction_ids);
             horizon.marked_below = None;
         }
         horizon

@@ -74,6 +74,29 @@ fn the_advised_recovery_publishes_a_skipped_transaction_and_leaves_the_rest_to_t
 }
 
 #[test]
+fn the_advised_recovery_publishes_old_skipped_events_but_no_expired_ones() {
+    let mut outbox = Outbox::new("skipped");
+    let mut walpost = outbox.start();
+    // The offset knows that this transaction is delivered, even if no sample follows it.
+    outbox
+        .scene
+        .sql(&format!("begin; {}; commit", insert("outbox", 1..=3)));
+    outbox.catch_up();
+    walpost.stop();
+    outbox.expire();
+    outbox
+        .scene
+        .sql("alter table outbox alter created_at set default now() - interval '30 days'");
+    outbox.insert(4..=5);
+    outbox.skip_backlog();
+    assert_eq!(
+        counts(&outbox.json(&["recover"], 0)),
+        "unknown 3, missing 2"
+    );
+    outbox.assert_exactly(4..=5);
+}
+
+#[test]
 fn the_warning_outlasts_restarts_until_a_recovery_has_compared_all_rows() {
     let mut outbox = Outbox::new("skipped").set("snapshot.mode", "no_data");
     // As in Debezium's table, no column dates a row.

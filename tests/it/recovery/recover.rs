@@ -607,6 +607,9 @@ fn an_offset_without_a_horizon_needs_the_command() {
     let mut outbox = Outbox::new("recover").set("snapshot.mode", "no_data");
     outbox.insert([100]);
     outbox.deliver(1..=3);
+    // An offset that skips nothing keeps no bound of the delivered rows.
+    let confirmed = outbox.scene.confirmed().unwrap();
+    outbox.set_offset(confirmed);
     outbox.lose(4..=5);
     outbox.scene.drop_slot();
     outbox.insert([6]);

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, EarlierDeletes, Horizon, LateJoin, RecoveryMark, RowScope, StoredRouting, Witness,
-    XminSample,
+    Checkpoint, EarlierDeletes, Horizon, LateJoin, RecoveryMark, RowScope, SkippedRows,
+    StoredRouting, Witness, XminSample,
 };
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, XidTime};
@@ -76,6 +76,8 @@ struct StoredHorizon {
     uncompared: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     vanished: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<SkippedRows>,
     #[serde(skip_serializing_if = "Option::is_none")]
     open_cause: Option<StoredLoss>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -230,6 +232,7 @@ impl Horizon {
             verified: self.verified.as_ref().map(StoredPosition::encode),
             uncompared: self.uncompared,
             vanished: self.vanished_ms,
+            skipped: self.skipped.clone(),
             dismissed_late: self.dismissed_late.clone(),
             open_cause: self.open_cause.as_ref().map(StoredLoss::encode),
             routing: self.routing,
@@ -279,6 +282,7 @@ impl Horizon {
             verified: stored.verified.map(StoredPosition::decode),
             uncompared: stored.uncompared,
             vanished_ms: stored.vanished,
+            skipped: stored.skipped,
             dismissed_late: stored.dismissed_late,
             open_cause: stored.open_cause.map(StoredLoss::decode),
             routing: stored.routing,
@@ -318,6 +322,11 @@ mod tests {
             }),
             uncompared: Some(3),
             vanished_ms: Some(12),
+            skipped: Some(SkippedRows {
+                since: XidTime::for_test(3, 4),
+                delivered: vec![5],
+                until: Some(XidTime::for_test(6, 7)),
+            }),
             dismissed_late: vec![11],
             routing: Some(StoredRouting {
                 properties: 1,

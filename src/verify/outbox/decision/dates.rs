@@ -155,6 +155,43 @@ impl TableRules {
         other.seems_older_than(&Order { xid, ..*row })
     }
 
+    /// Whether the row was delivered before the events that `offsets set` has skipped. The time column counts only
+    /// where the transaction id cannot date the row.
+    pub(super) fn precedes_skipped_rows(&self, row: &Order) -> bool {
+        let Some(skipped) = &self.gap.skipped else {
+            return false;
+        };
+        let needs_time = skipped.since.xid == FullXid::ZERO || self.may_have_changed(row);
+        row.xid < skipped.since.xid
+            || skipped
+                .delivered
+                .contains(&row.xid.without_epoch().as_u32())
+            || (needs_time && self.is_dated_before(row, skipped.since.time_ms))
+    }
+
+    /// Whether `offsets set` may have skipped the row.
+    pub(super) fn may_be_skipped(&self, row: &Order) -> bool {
+        let Some(skipped) = &self.gap.skipped else {
+            return false;
+        };
+        let is_later = skipped.until.is_some_and(|until| {
+            let has_later_time = if self.may_have_changed(row) {
+                self.inserted_ms(row) > Some(until.time_ms + CLOCK_SKEW_US / 1_000)
+            } else {
+                // A crash resets the statistics that show updates.
+                !self.is_dated_before(row, until.time_ms)
+            };
+            row.xid >= until.xid && has_later_time
+        });
+        !is_later && !self.precedes_skipped_rows(row)
+    }
+
+    fn is_dated_before(&self, row: &Order, time_ms: i64) -> bool {
+        row.time_us.is_some_and(|us| {
+            us.saturating_add(CLOCK_SKEW_US).div_euclid(1_000) + self.zone_ms() < time_ms
+        })
+    }
+
     /// Whether the row's time column shows that the row precedes the gap that the stream has
     /// skipped, in cases where its transaction id cannot show that. `published_us` is the latest
     /// time of a published row.

@@ -8,7 +8,7 @@ use super::TableRules;
 use super::dates::OVERLAP_US;
 use crate::common::text::rfc3339_millis;
 use crate::common::xid::FullXid;
-use crate::offset::{Witness, XminSample};
+use crate::offset::{SkippedRows, Witness, XminSample};
 use crate::source::{Condition, FoundRow};
 
 pub(crate) const UNEXPLAINED_DELETES: &str = "rows were deleted from it (or the server is a standby, \
@@ -47,6 +47,8 @@ pub(crate) struct Gap {
     pub(crate) is_late: bool,
     /// A recovery selects the table's rows by `mark.unsent.condition`, whatever their age.
     pub(crate) is_unsent: bool,
+    /// The rows that `offsets set` may have skipped. They belong to the gap, even if the stream has passed them.
+    pub(crate) skipped: Option<SkippedRows>,
 }
 
 impl TableRules {

@@ -256,6 +256,12 @@ impl Absence<'_> {
     /// Whether the row provably predates the commits that the stream has skipped. Only then may a
     /// recovery leave out a row which Kafka may never have had.
     fn precedes_gap(&self) -> bool {
+        if self.table.precedes_skipped_rows(&self.row.order) {
+            return true;
+        }
+        if self.table.may_be_skipped(&self.row.order) {
+            return false;
+        }
         let is_forced = self.rules.force && self.table.gap.since_ms.is_some();
         let latest_us = self.evidence.published[self.row.table].and_then(|span| span.latest_us);
         let is_dated = self.table.is_dated_before_gap(&self.row.order, latest_us);
@@ -289,7 +295,9 @@ impl Absence<'_> {
         let witness_us = table.gap.witness.as_ref().and_then(|one| one.row_time_us);
         let end_us = table.gap_from_us().max(witness_us).unwrap_or(i64::MAX);
         let oldest_us = published.and_then(|span| span.oldest.time_us);
-        table.is_below_horizon(self.row.order.xid) || oldest_us.is_some_and(|us| us <= end_us)
+        table.is_below_horizon(self.row.order.xid)
+            || table.precedes_skipped_rows(&self.row.order)
+            || oldest_us.is_some_and(|us| us <= end_us)
     }
 
     /// Whether nothing shows that the connector was ever responsible for the row.

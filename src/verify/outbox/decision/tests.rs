@@ -3,7 +3,7 @@
 use super::*;
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, Xid, XidTime};
-use crate::offset::{Witness, XminSample};
+use crate::offset::{SkippedRows, Witness, XminSample};
 use crate::source::{Condition, FoundRow};
 use crate::verify::outbox::PendingRows;
 use crate::verify::outbox::rows::TableRow;
@@ -224,6 +224,40 @@ fn assert_verdicts(base: fn() -> Case, cases: &[(&str, Change, &str)]) {
     for (name, change, expected) in cases {
         assert_eq!(change(&mut base()).decision(), *expected, "{name}");
     }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_recovery_after_a_skip_publishes_the_skipped_rows_and_no_expired_ones() {
+    /// Transactions 100 to 109 are skipped, except for 103. The stream has since passed transaction 119.
+    fn skipped() -> Case {
+        let mut case = Case::recovered();
+        case.aged();
+        case.table.gap.from_xid = Some(FullXid::new(120));
+        case.table.gap.last_delivered_ms = Some(2 * HOUR);
+        case.table.gap.skipped = Some(SkippedRows {
+            since: XidTime::for_test(100, 1_000),
+            delivered: vec![103],
+            until: Some(XidTime::for_test(110, HOUR)),
+        });
+        case
+    }
+    fn moved(case: &mut Case) -> &mut Case {
+        case.table.gap.skipped = Some(SkippedRows::after_time(1_000));
+        case
+    }
+    assert_verdicts(skipped, &[
+        ("skipped", |c| c, "publish"),
+        ("skipped, and older than the retention", |c| c.at(105, Some(-2 * HOUR)), "publish"),
+        ("delivered before", |c| c.at(99, None), "before_gap"),
+        ("delivered before, and lost by Kafka", |c| c.at(99, Some(0)).with(|c| c.topic().partitions = vec![emptied(0)]), "publish"),
+        ("the last delivered transaction", |c| c.at(103, None), "before_gap"),
+        ("delivered afterwards", |c| c.at(115, Some(2 * HOUR)), "before_gap"),
+        ("skipped, and updated afterwards", |c| c.at(115, Some(2_000)), "publish"),
+        ("delivered, and updated since", |c| c.at(105, Some(-HOUR)).with(|c| c.table.activity.has_updates = true), "before_gap"),
+        ("delivered by another cluster", |c| moved(c).at(105, Some(-HOUR)), "before_gap"),
+        ("undated on another cluster", |c| moved(c).at(99, None), "publish"),
+    ]);
 }
 
 #[test]

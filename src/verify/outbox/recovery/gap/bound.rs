@@ -3,8 +3,8 @@
 use super::is_same_row;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::common::xid::FullXid;
-use crate::offset::{LateJoin, RowScope, XminSample};
+use crate::common::xid::{FullXid, XidTime};
+use crate::offset::{ExistingRowsLoss, LateJoin, RowScope, SkippedRows, XminSample};
 use crate::source::{ComparedTable, Condition};
 use crate::start::{GapRequest, WalHistory};
 use crate::verify::outbox::Comparison;
@@ -75,6 +75,26 @@ pub(super) async fn select_gap(
     };
     let newest = gap.sample.map(|sample| sample.xmin);
     gap.from_xid = newest.filter(is_comparable);
+    if request.existing_rows_loss == Some(ExistingRowsLoss::OffsetSet) && !gap.is_unsent {
+        gap.skipped = horizon
+            .skipped
+            .as_ref()
+            // Without a bound or a later horizon, the rows are dated as for any offset without a horizon.
+            .filter(|skipped| skipped.since != XidTime::ZERO || gap.has_horizon)
+            .map(|skipped| {
+                let since = skipped.since.xid;
+                if gap.is_late {
+                    // A table that was outside the publication can have older undelivered rows.
+                    SkippedRows::default()
+                } else if request.history == WalHistory::Same
+                    && (since == FullXid::ZERO || is_comparable(&since))
+                {
+                    skipped.clone()
+                } else {
+                    skipped.without_transaction_ids()
+                }
+            });
+    }
     // A sample from lost WAL says nothing about the transactions that now have its ids.
     let samples = Vec::from_iter(horizon.samples.iter().copied().filter(|sample| {
         is_comparable(&sample.xmin)
