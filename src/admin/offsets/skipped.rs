@@ -209,6 +209,9 @@ fn delivered(facts: &StartupFacts, policy: &Policy) -> Result<Delivered, Failure
 
 /// The outbox rows that the stored offset does not show as delivered; `None` if that can be any row.
 fn undelivered_rows(facts: &StartupFacts, policy: &Policy) -> Option<SkippedRows> {
+    if facts.has_unfinished_snapshot() {
+        return None;
+    }
     let offset = facts.stored.as_ref()?.position?;
     let (gap, _) = facts.gap(policy).ok()?;
     let delivered = match &gap {
@@ -221,7 +224,6 @@ fn undelivered_rows(facts: &StartupFacts, policy: &Policy) -> Option<SkippedRows
                 ..
             },
         ) => return None,
-        _ if facts.has_unfinished_snapshot() => return None,
         _ => offset.lsn(),
     };
     let rows = match facts.stored_existing_rows_loss() {

@@ -76,13 +76,8 @@ fn the_advised_recovery_publishes_a_skipped_transaction_and_leaves_the_rest_to_t
 #[test]
 fn the_advised_recovery_publishes_old_skipped_events_but_no_expired_ones() {
     let mut outbox = Outbox::new("skipped");
-    let mut walpost = outbox.start();
-    // The offset knows that this transaction is delivered, even if no sample follows it.
-    outbox
-        .scene
-        .sql(&format!("begin; {}; commit", insert("outbox", 1..=3)));
-    outbox.catch_up();
-    walpost.stop();
+    // One transaction, which the offset knows as delivered even if no sample follows it.
+    outbox.deliver(1..=3);
     outbox.expire();
     outbox
         .scene
