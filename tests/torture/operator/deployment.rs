@@ -1,17 +1,21 @@
 //! A round's own Postgres, topics and files, and what an operator does to them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fastrand::Rng;
 use postgres::Client;
 use postgres::error::SqlState;
 use serde_json::Value;
 
 use super::plan::{File, Plan};
-use super::tables::Tables;
+use super::tables::{CHANGE_TABLES, Tables};
 use crate::support::command::Finished;
-use crate::support::postgres::{PASSWORD, USER};
-use crate::support::{Connector, Kafka, Postgres, Worker, cleanup, command, random, scene};
+use crate::support::postgres::{PASSWORD, Shutdown, USER};
+use crate::support::{
+    Connector, Kafka, Postgres, Record, Tail, Worker, cleanup, command, random, scene,
+};
 
 /// A small server starts quickly.
 const SETTINGS: &[(&str, &str)] = &[
@@ -191,6 +195,53 @@ impl<'a> Deployment<'a> {
                 self.kafka.delete_topic(topic);
             }
         }
+    }
+
+    /// The topics to which the connector's file sends events.
+    pub(super) fn event_topics(&self) -> Vec<String> {
+        match self.plan.tables {
+            Tables::Outbox => vec![format!("outbox.event.{}", self.name)],
+            Tables::ChangeEvents => {
+                let prefix = self.property("topic.prefix");
+                CHANGE_TABLES
+                    .map(|table| format!("{prefix}.public.{table}"))
+                    .to_vec()
+            }
+        }
+    }
+
+    /// Deletes the oldest committed records of each partition, or all, and returns them.
+    pub(super) fn expire_records(&self, random: &mut Rng) -> Vec<Record> {
+        let existing = self.kafka.topics();
+        let topics = self.event_topics();
+        let topics: Vec<&str> = topics
+            .iter()
+            .map(String::as_str)
+            .filter(|topic| existing.contains_key(*topic))
+            .collect();
+        if topics.is_empty() {
+            return Vec::new();
+        }
+        // A partition's records are read in their order, so these are the oldest of each.
+        let mut records = Tail::new(&self.kafka.bootstrap(), &topics).drain_to_end();
+        if random.bool() {
+            records.truncate(random.usize(..=records.len()));
+        }
+        let mut starts = BTreeMap::new();
+        for record in &records {
+            starts.insert(
+                (record.topic.clone(), record.partition),
+                record.kafka_offset + 1,
+            );
+        }
+        self.kafka.delete_records_before(&starts);
+        records
+    }
+
+    /// No other session may be in use.
+    pub(super) fn crash(&mut self) {
+        self.postgres.restart(Shutdown::Immediate);
+        self.client = self.connect();
     }
 
     fn texts(&mut self, query: &str) -> Vec<String> {

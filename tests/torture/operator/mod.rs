@@ -4,6 +4,7 @@
 //!
 //! The rounds share only the broker, so a run continues after a failure.
 
+mod deleted_events;
 mod deployment;
 mod journal;
 mod oracle;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::deleted_events::DeletedEvents;
 use super::deployment::Deployment;
 use super::plan::Operation;
-use super::tables::{CHANGE_TABLES, Load, Tables};
-use crate::support::advice::Step;
+use super::tables::{CHANGE_TABLES, Load, POISON_NUMBERS_FROM, Tables};
+use crate::support::advice::{Step, describe};
 use crate::support::table_oracle::problems;
 use crate::support::{Record, Tail};
 
@@ -22,6 +23,9 @@ const LOSS_CODES: [&str; 7] = [
     "rows_changed_without_events",
 ];
 
+/// The code of a problem that explains only the absence of a poison event.
+const SKIP_CODE: &str = "event_dropped";
+
 /// The `n` of each row, by table and id.
 type Rows = BTreeMap<String, i64>;
 
@@ -35,10 +39,9 @@ pub(super) struct Oracle {
     since_stream: Option<Vec<Operation>>,
     /// One of the operations has renamed the database at a time when the slot cannot prove that it is the same.
     has_unprovable_rename: bool,
-    /// The connector has streamed, and no operation since has touched its slot, offset or topics.
-    has_unbroken_stream: bool,
-    /// The ids of the outbox events that this stream owes although their rows are deleted.
-    deleted_events: Vec<String>,
+    pub(super) deleted_events: DeletedEvents,
+    /// The records that were delivered and have expired, each partition's in their order.
+    pub(super) expired: Vec<Record>,
     /// The keys that a connector which has started over has found in its topics without a row.
     inherited_orphans: Vec<String>,
     /// How many of the first events may be out of order. `None` while a snapshot or a step can add to them.
@@ -49,7 +52,7 @@ impl Oracle {
     pub(super) fn note_stream(&mut self, load: &Load) {
         self.unordered_events
             .get_or_insert_with(|| load.lock_order().len());
-        self.has_unbroken_stream = true;
+        self.deleted_events.note_stream();
         self.since_stream = Some(Vec::new());
     }
 
@@ -68,14 +71,9 @@ impl Oracle {
             }
             None => operation == Operation::RenameDatabase,
         };
-        // The advice after a gap says that it loses deleted rows.
-        let keeps_stream = matches!(
-            operation,
-            Operation::Rename | Operation::Unpublish | Operation::Poison
-        );
-        if !is_harmless(operation) && !keeps_stream {
-            self.has_unbroken_stream = false;
-            self.deleted_events.clear();
+        self.deleted_events.note_operation(operation);
+        if operation == Operation::WipeKafka {
+            self.expired.clear();
         }
     }
 
@@ -91,6 +89,7 @@ impl Oracle {
 
     /// With these steps, the operator accepts that events arrive after later ones of their keys.
     pub(super) fn note_step(&mut self, step: &Step) {
+        self.deleted_events.note_step(step);
         let accepts_disorder = ["--force", "--repair", "snapshot."]
             .iter()
             .any(|part| step.text.contains(part));
@@ -106,8 +105,9 @@ impl Oracle {
         let unordered = *self.unordered_events.get_or_insert(order.len());
         let mut seen = BTreeSet::new();
         let mut last_places = BTreeMap::new();
-        for record in read_outbox(deployment) {
-            let n = number(&record);
+        let present = read(deployment);
+        for record in self.expired.iter().chain(&present) {
+            let n = number(record);
             let place = order[unordered..].iter().position(|other| *other == n);
             if let Some(place) = place
                 && seen.insert(n)
@@ -123,12 +123,6 @@ impl Oracle {
         !seen.is_empty()
     }
 
-    pub(super) fn note_deleted_event(&mut self, id: String) {
-        if self.has_unbroken_stream {
-            self.deleted_events.push(id);
-        }
-    }
-
     /// Panics unless an operation explains a stop, a warning or a recovery.
     pub(super) fn expect_cause(&self, alarm: &str) {
         let has_cause = !self.operations.iter().copied().all(is_harmless);
@@ -138,49 +132,72 @@ impl Oracle {
         );
     }
 
-    /// Panics if Kafka differs from the tables, and `status` does not say so. Returns whether it differs. The writers
-    /// must have stopped, and the connector must have confirmed their last commit.
-    pub(super) fn judge(&mut self, deployment: &mut Deployment<'_>, status: &Value) -> bool {
+    /// Panics if Kafka differs from the tables, and `status` does not say so. Returns what differs, with the status's
+    /// problems. The writers must have stopped, and the connector must have confirmed their last commit.
+    pub(super) fn judge(
+        &mut self,
+        deployment: &mut Deployment<'_>,
+        status: &Value,
+    ) -> Option<String> {
         let rows = rows(deployment);
-        let published = match deployment.plan.tables {
-            Tables::Outbox => outbox_events(deployment),
-            Tables::ChangeEvents => folded_changes(deployment),
+        let topics = deployment.event_topics();
+        let present = read(deployment);
+        let delivered = self
+            .expired
+            .iter()
+            .filter(|record| topics.contains(&record.topic))
+            .chain(&present);
+        let (published, orphans) = match deployment.plan.tables {
+            // An outbox event whose commit a restore has lost cannot be withdrawn.
+            Tables::Outbox => (outbox_events(delivered), Vec::new()),
+            // A key whose records have all expired needs no delete.
+            Tables::ChangeEvents => (
+                folded_changes(delivered),
+                self.new_orphans(&rows, &folded_changes(present.iter())),
+            ),
         };
-        let mut missing = Vec::from_iter(
-            rows.keys()
-                .filter(|id| published.get(*id) != rows.get(*id))
-                .cloned(),
-        );
-        for id in &self.deleted_events {
+        let mut missing = Vec::new();
+        let mut skipped = Vec::new();
+        for (id, n) in &rows {
+            match published.get(id) {
+                Some(other) if other == n => {}
+                Some(other) => missing.push(format!("{id}, which has {other} instead of {n}")),
+                None if n.unsigned_abs() >= POISON_NUMBERS_FROM => skipped.push(id),
+                None => missing.push(id.clone()),
+            }
+        }
+        for id in self.deleted_events.ids() {
             if !published.contains_key(id) {
                 missing.push(format!("{id}, whose row is deleted"));
             }
         }
-        // An outbox event whose commit a restore has lost cannot be withdrawn.
-        let orphans = match deployment.plan.tables {
-            Tables::Outbox => Vec::new(),
-            Tables::ChangeEvents => self.new_orphans(&rows, &published),
-        };
-        let differs = !missing.is_empty() || !orphans.is_empty();
+        self.deleted_events.note_judgement();
         let problems = problems(status);
-        let reports_loss = problems
-            .iter()
-            .any(|problem| LOSS_CODES.iter().any(|code| problem["code"] == *code));
-        assert!(
-            !differs || reports_loss,
-            "the status is {}, but Kafka lacks {} rows {:?} and keeps {} deleted rows {:?}",
+        let has_code = |code: &str| problems.iter().any(|problem| problem["code"] == code);
+        let has_loss = !missing.is_empty() || !orphans.is_empty();
+        let mut report = format!(
+            "the status is {}, and Kafka lacks {} rows {:?} and {} poison events, and keeps {} deleted rows {:?}",
             status["verdict"]["headline"],
             missing.len(),
-            &missing[..missing.len().min(3)],
+            &missing[..missing.len().min(5)],
+            skipped.len(),
             orphans.len(),
-            &orphans[..orphans.len().min(3)],
+            &orphans[..orphans.len().min(5)],
+        );
+        for problem in problems {
+            report += &format!("\n  {}", describe(problem));
+        }
+        let is_explained = !has_loss && (skipped.is_empty() || has_code(SKIP_CODE));
+        assert!(
+            is_explained || LOSS_CODES.into_iter().any(has_code),
+            "{report}"
         );
         if problems.is_empty() && status["connectors"][0]["recoveries"]["last"].is_null() {
             self.operations.clear();
             self.has_lost_slot = false;
             self.has_unprovable_rename = false;
         }
-        differs
+        (has_loss || !skipped.is_empty()).then_some(report)
     }
 
     /// The keys of change events that have neither a row nor a delete.
@@ -204,7 +221,7 @@ impl Oracle {
 fn is_harmless(operation: Operation) -> bool {
     matches!(
         operation,
-        Operation::Kill | Operation::RenameDatabase | Operation::NewHost
+        Operation::Kill | Operation::Crash | Operation::RenameDatabase | Operation::NewHost
     )
 }
 
@@ -219,13 +236,10 @@ fn rows(deployment: &mut Deployment<'_>) -> Rows {
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-fn read(deployment: &Deployment<'_>, topics: &[String]) -> Vec<Record> {
+fn read(deployment: &Deployment<'_>) -> Vec<Record> {
+    let topics = deployment.event_topics();
     let topics = Vec::from_iter(topics.iter().map(String::as_str));
     Tail::new(&deployment.kafka.bootstrap(), &topics).drain_existing()
-}
-
-fn read_outbox(deployment: &Deployment<'_>) -> Vec<Record> {
-    read(deployment, &[format!("outbox.event.{}", deployment.name)])
 }
 
 /// The `n` of an outbox event. Every committed row has it, so a record without it has been altered.
@@ -234,21 +248,19 @@ fn number(record: &Record) -> u64 {
     record.json()["n"].as_u64().unwrap()
 }
 
-fn outbox_events(deployment: &Deployment<'_>) -> Rows {
+fn outbox_events<'a>(records: impl Iterator<Item = &'a Record>) -> Rows {
     let mut rows = Rows::new();
-    for record in read_outbox(deployment) {
+    for record in records {
         let id = record.header("id").unwrap().to_owned();
-        rows.insert(id, number(&record).try_into().unwrap());
+        rows.insert(id, number(record).try_into().unwrap());
     }
     rows
 }
 
 /// Keeps the last record of each key, as compaction would.
-fn folded_changes(deployment: &Deployment<'_>) -> Rows {
-    let prefix = deployment.property("topic.prefix");
-    let topics = CHANGE_TABLES.map(|table| format!("{prefix}.public.{table}"));
+fn folded_changes<'a>(records: impl Iterator<Item = &'a Record>) -> Rows {
     let mut rows = Rows::new();
-    for record in read(deployment, &topics) {
+    for record in records {
         let (_, table) = record.topic.rsplit_once('.').unwrap();
         let key: Value = serde_json::from_str(record.key_text()).unwrap();
         let id = format!("{table} {}", key["id"]);

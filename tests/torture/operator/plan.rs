@@ -51,6 +51,12 @@ pub(super) enum Operation {
     },
     /// Commits a row that is too large for its topic, together with a good one.
     Poison,
+    /// As `Poison`, after setting `errors.tolerance=all`.
+    SkipEvent,
+    /// Deletes the oldest records of the events' topics, as retention does.
+    ExpireRecords,
+    /// Stops Postgres without a checkpoint, which resets its statistics and can rewind the slot.
+    Crash,
     /// Writes to a table while the publication lacks it.
     Unpublish,
     /// Sets the offset to the end of the WAL.
@@ -79,6 +85,9 @@ impl Operation {
             Self::RestoreDisk { .. } => "restored disk",
             Self::RestoreDump { .. } => "restored dump",
             Self::Poison => "poison event",
+            Self::SkipEvent => "skipped event",
+            Self::ExpireRecords => "expired records",
+            Self::Crash => "crashed Postgres",
             Self::Unpublish => "table outside the publication",
             Self::SkipForward => "forward offsets set",
             Self::DropSlot => "dropped slot",
@@ -91,7 +100,7 @@ impl Operation {
         }
     }
 
-    fn is_restore(self) -> bool {
+    pub(super) fn is_restore(self) -> bool {
         matches!(self, Self::RestoreDisk { .. } | Self::RestoreDump { .. })
     }
 
@@ -142,6 +151,17 @@ impl Plan {
             Tables::ChangeEvents
         };
         let mut runs = Vec::new();
+        // These matter only before another failure, and would rarely be drawn there.
+        let preludes = [Operation::SkipEvent, Operation::ExpireRecords];
+        let is_redeployed = settings.operation.as_deref() == Some(Operation::Redeploy.name());
+        if !is_redeployed && random.u8(..3) == 0 {
+            runs.push(Run {
+                until: Phase::Streaming,
+                is_killed: random.bool(),
+                operation: random.choice(preludes).unwrap(),
+                is_live: false,
+            });
+        }
         for left in (0..random.u8(1..=3)).rev() {
             let mut operations = possible_operations(&mut random, &runs);
             if let Some(name) = &settings.operation {
@@ -155,7 +175,7 @@ impl Plan {
             let operation = random
                 .choice(operations)
                 .expect("OPERATION names an operation of the summary");
-            let until = draw_phase(&mut random, tables, runs.is_empty(), operation);
+            let until = draw_phase(&mut random, tables, runs.last(), operation);
             runs.push(Run {
                 until,
                 is_killed: operation == Operation::Kill || random.bool(),
@@ -228,6 +248,9 @@ fn possible_operations(random: &mut Rng, earlier: &[Run]) -> Vec<Operation> {
         Operation::NewPrefix,
         Operation::WipeKafka,
         Operation::Poison,
+        Operation::SkipEvent,
+        Operation::ExpireRecords,
+        Operation::Crash,
         Operation::Unpublish,
         Operation::SkipForward,
         Operation::DropSlot,
@@ -258,7 +281,17 @@ fn possible_operations(random: &mut Rng, earlier: &[Run]) -> Vec<Operation> {
     operations
 }
 
-fn draw_phase(random: &mut Rng, tables: Tables, is_first: bool, operation: Operation) -> Phase {
+fn draw_phase(
+    random: &mut Rng,
+    tables: Tables,
+    previous: Option<&Run>,
+    operation: Operation,
+) -> Phase {
+    let is_first = previous.is_none();
+    // The connector must reach the event in order to skip it.
+    if previous.is_some_and(|run| run.operation == Operation::SkipEvent) {
+        return random.choice([Phase::Streaming, Phase::Judged]).unwrap();
+    }
     let snapshot = Phase::Snapshot(random.u8(..tables.snapshot_reads()));
     if operation == Operation::Redeploy {
         return snapshot;

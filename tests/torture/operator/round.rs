@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use fastrand::Rng;
 use serde_json::Value;
 
+use super::deleted_events::Trace;
 use super::deployment::Deployment;
 use super::journal::Journal;
 use super::oracle::Oracle;
@@ -31,6 +32,7 @@ struct Round<'a> {
     /// The dump or the disk snapshot that a later operation restores.
     backup: Option<PathBuf>,
     oracle: Oracle,
+    has_cleaned_up: bool,
 }
 
 /// Panics if the round fails.
@@ -55,6 +57,7 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
         deployment,
         backup,
         oracle: Oracle::default(),
+        has_cleaned_up: false,
     };
     for (index, run) in plan.runs.iter().enumerate() {
         if index > 0 && run.until != Phase::Stopped {
@@ -195,11 +198,29 @@ impl Round<'_> {
             }
             Operation::SkipForward => {
                 self.write();
+                self.maybe_clean_up();
                 let finished = self.deployment.set_offset_to_wal_end();
+                if finished.code == Some(0) {
+                    self.oracle.deleted_events.note_offset_set();
+                }
                 self.follow_output(&finished);
             }
             Operation::WipeKafka => self.deployment.wipe_kafka(),
             Operation::Poison => self.load.commit_poison(&mut self.deployment.client),
+            Operation::SkipEvent => {
+                self.deployment.set("errors.tolerance", "all");
+                self.load.commit_poison(&mut self.deployment.client);
+            }
+            Operation::ExpireRecords => {
+                let records = self.deployment.expire_records(&mut self.random);
+                self.journal
+                    .note(&format!("{} records have expired", records.len()));
+                self.oracle.expired.extend(records);
+            }
+            Operation::Crash => {
+                self.stop_writers();
+                self.deployment.crash();
+            }
             Operation::Unpublish => self.unpublish(),
             Operation::DropSlot | Operation::RecreateSlot => self.lose_slot(operation),
             Operation::RestoreDisk { passes_offset, .. } => self.restore_disk(passes_offset),
@@ -237,7 +258,7 @@ impl Round<'_> {
             && let Some(id) = self.load.commit_and_delete(&mut self.deployment.client)
         {
             self.journal.note("wrote and deleted an event");
-            self.oracle.note_deleted_event(id);
+            self.oracle.deleted_events.add(id, Trace::Statistics);
         }
         if self.random.bool() {
             self.await_delivery();
@@ -251,8 +272,21 @@ impl Round<'_> {
         };
         self.deployment.drop_slot(&slot);
         self.write();
+        self.maybe_clean_up();
         if operation == Operation::RecreateSlot {
             self.deployment.create_slot(&slot);
+        }
+    }
+
+    /// Lets a cleanup delete an event that the slot will not deliver.
+    fn maybe_clean_up(&mut self) {
+        if self.random.bool()
+            && self.oracle.deleted_events.are_owed()
+            && let Some(id) = self.load.commit_and_clean_up(&mut self.deployment.client)
+        {
+            self.journal.count("operation: a cleanup in the gap");
+            self.oracle.deleted_events.add(id, Trace::Cleanup);
+            self.has_cleaned_up = true;
         }
     }
 
@@ -294,8 +328,9 @@ impl Round<'_> {
         for problem in &follower.problems {
             self.oracle.expect_cause(problem);
         }
+        // After a cleanup, `offsets set` accepts the gap before the usual steps of a recovery.
         assert!(
-            follower.steps_to_resume <= MAX_STEPS_TO_RESUME,
+            follower.steps_to_resume <= MAX_STEPS_TO_RESUME + usize::from(self.has_cleaned_up),
             "delivery has resumed only after {} steps",
             follower.steps_to_resume
         );
@@ -336,7 +371,9 @@ impl Round<'_> {
         {
             self.journal.count("result: the order of keys was compared");
         }
-        let kafka = if self.oracle.judge(&mut self.deployment, &status) {
+        let kafka = if let Some(report) = self.oracle.judge(&mut self.deployment, &status) {
+            println!("Kafka differs in {}\n  {report}", self.plan);
+            self.journal.note(&report);
             "Kafka differs"
         } else {
             "Kafka matches"

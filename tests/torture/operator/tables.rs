@@ -24,7 +24,7 @@ const POISON_PADDING: &str =
     "(select string_agg(md5(i::text), '') from generate_series(1, 20000) i)";
 
 /// Keeps a poison row out of the rows that change, whose updates would lack its TOAST value.
-const POISON_NUMBERS_FROM: u64 = 1_000_000;
+pub(super) const POISON_NUMBERS_FROM: u64 = 1_000_000;
 
 /// Only so many of the newest rows change. A later change of a row would hide the loss of an earlier one.
 const CHANGING_ROWS: u64 = 8;
@@ -227,6 +227,14 @@ impl Load {
         client.batch_execute(&self.insert(n, "null")).unwrap();
         let delete = format!("delete from outbox where payload ->> 'n' = '{n}' returning id::text");
         Some(client.query_one(&delete, &[]).unwrap().get(0))
+    }
+
+    /// Commits an outbox event, deletes all rows as a cleanup does that is ahead of the connector, and returns the
+    /// event's id.
+    pub(super) fn commit_and_clean_up(&self, client: &mut Client) -> Option<String> {
+        let id = self.commit_and_delete(client)?;
+        client.batch_execute("delete from outbox").unwrap();
+        Some(id)
     }
 
     pub(super) fn start_writer(&self, mut client: Client, mut random: Rng) -> Writer {
