@@ -18,7 +18,7 @@
 //! | `source_time_us` | Kept | Dropped if the LSN advances | The same |
 //! | `possible_losses` | Kept | Kept; raised if the new LSN skips events, or if the tables of change events are lost | The same |
 //! | `lasting_losses` | Kept | Kept | The same |
-//! | `horizon` | Kept | Only what verification needs (1) | Left to the recovery, or dropped except for its possible loss |
+//! | `horizon` | Kept | Only what verification needs (1), and which rows are skipped | Left to the recovery, or dropped except for its possible loss and the skipped rows |
 //! | `stopped_behind` | Checked, then dropped | Dropped | Dropped |
 //! | `table_wait` | Kept until the snapshot ends | Dropped | The same |
 //! | Unknown members | Kept only while a recovery is unfinished | Dropped | The same |
@@ -155,6 +155,7 @@ impl OffsetState {
                 verified: earlier.verified,
                 uncompared: earlier.uncompared,
                 vanished_ms: earlier.vanished_ms,
+                skipped: self.horizon.current().1.skipped.or(earlier.skipped),
                 open_cause: earlier.open_cause,
                 routing: earlier.routing,
                 ..Horizon::default()
@@ -174,7 +175,9 @@ impl OffsetState {
         self.note_move(loaded, at);
         // An offset that was read from this server and edited keeps the part of its horizon that holds.
         if self.has_identity_of(&supplied) {
-            self.horizon.reset(supplied.horizon(), at);
+            let mut horizon = supplied.horizon();
+            horizon.skipped = self.horizon.current().1.skipped.or(horizon.skipped);
+            self.horizon.reset(horizon, at);
         } else {
             self.keep_for_verification(loaded);
         }
