@@ -1,13 +1,17 @@
 //! Offsets for the tests of other modules.
 
+use std::path::Path;
 use std::sync::Arc;
+
+use serde_json::{Map, Value};
 
 use super::lineage::StartStamp;
 use super::others::FoundOffset;
 use super::{
-    Horizon, LoadedOffsets, Location, Metadata, Mode, OffsetIdentity, OffsetState, OtherOffset,
-    SnapshotMembers, WalEvidence, codec,
+    Backend, FileStore, Horizon, LoadedOffsets, Location, Metadata, Mode, OffsetIdentity,
+    OffsetState, OffsetStore, OtherOffset, Ownership, SnapshotMembers, WalEvidence, codec,
 };
+use crate::common::lasting_losses::LastingLosses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::SourceConnector;
 
@@ -57,5 +61,30 @@ impl TestOffset {
                 .push(OtherOffset::decode(&key, found, &reader.slot.name).unwrap());
         }
         offsets
+    }
+}
+
+impl OffsetStore {
+    /// A store in the file at `path`, for a connector that has started from an offset with `members`.
+    pub(crate) async fn started_from(
+        path: &Path,
+        connector: &SourceConnector,
+        members: Value,
+        losses: &LastingLosses,
+    ) -> Self {
+        let backend = Backend::File(FileStore::open(path, connector).await.unwrap());
+        let mut store = Self::new(connector, backend);
+        let offset = codec::decode(serde_json::from_value(members).unwrap());
+        let stored = offset.position_in(store.state.mode);
+        store.loaded = Some(Arc::new(offset));
+        store.state.lasting_losses = losses.clone();
+        store.recall(Ownership::default(), stored.as_ref());
+        store
+    }
+
+    /// The offset that the stream would store at `at`.
+    pub(crate) fn members_at(&self, at: Lsn) -> Map<String, Value> {
+        let draft = self.state.encode(ResumePoint::restored(at, None), None);
+        draft.into_members()
     }
 }

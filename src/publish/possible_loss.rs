@@ -127,3 +127,7 @@ pub(super) fn report(store: &OffsetStore, telemetry: &Telemetry) {
     ];
     telemetry.stored_losses(causes.into_iter().flatten().collect());
 }
+
+#[cfg(test)]
+#[path = "possible_loss_tests.rs"]
+mod tests;
