@@ -15,8 +15,8 @@ pub(crate) fn loss_warning(summary: String) -> Diagnostic {
     Diagnostic::new(summary)
         .detail("Their events were not delivered, and later events of their aggregates can overtake them.")
         .detail(
-            "Find the event ids in earlier warnings, resend the events from the outbox, keep \
-             retention.ms=-1 on the topic, and restart the connector.",
+            "Find the event ids in earlier warnings, resend the events from the outbox, and keep \
+             retention.ms=-1 on the topic. If the connector's status lists the loss, it has the last step.",
         )
         .see("docs/dead-letter-queue.md")
 }

@@ -34,13 +34,13 @@ pub(crate) use reports::{
 pub(crate) use scrape::familiar::ConnectStates;
 pub(crate) use scrape::{StatusLevel, render};
 pub(crate) use status::change_events::{InitialLoad, SnapshotPhase, StreamingGuard, TableSnapshot};
-pub(crate) use status::comparisons::{Recoveries, VerificationStatus};
+pub(crate) use status::comparisons::{DeadLetterOutcomes, Recoveries, VerificationStatus};
 pub(crate) use status::concerns::ConcernKind;
 pub(crate) use status::document::{ConnectorStatus, DeadLetterStatus, ProcessStatus};
 #[cfg(test)]
 pub(crate) use status::examples::examples;
 pub(crate) use status::health::{Health, readiness_summary};
-pub(crate) use status::lasting::describe_incident;
+pub(crate) use status::lasting::{describe_incident, warn_of_loss};
 pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::clock::Now;
 use super::reports::Backlog;
+use super::status::lasting::ListedLosses;
 use super::status::sink::SinkFigures;
 use super::status::stalls::SinkStall;
 use super::telemetry::Telemetry;
@@ -11,6 +12,22 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::log::CodedMessage;
 
 impl Telemetry {
+    /// Counts a poison event that a sink has skipped.
+    pub(crate) fn sink_skipped_event(&self) {
+        self.skipped("poison", 1);
+        self.reporter.board.lock().losses.skipped_events += 1;
+    }
+
+    /// Counts a sink's pending dead-letter records that Kafka has deleted.
+    pub(crate) fn sink_lost_dead_letters(&self, records: u64) {
+        self.reporter.board.lock().losses.lost_dead_letters += records;
+    }
+
+    /// Ends the warnings of both counts. A sink does not store them, so they last until its restart.
+    pub(crate) fn dismiss_sink_losses(&self) {
+        self.reporter.board.lock().losses = ListedLosses::default();
+    }
+
     /// Changes a sink's counters and gauges. `update` runs under a lock, and must not call [`Telemetry`].
     pub(crate) fn update_sink(&self, update: impl FnOnce(&mut SinkFigures)) {
         update(&mut self.reporter.board.lock().sink.figures);

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::clock::Now;
 use super::reports::{Awaited, Progress, Queue, ServerHealth, SnapshotView, Trouble};
 use super::status::change_events::{InitialLoad, StreamingGuard, TableSnapshot};
+use super::status::comparisons::DeadLetterOutcomes;
 use super::status::concerns::ConcernKind;
+use super::status::lasting::{self, ListedLosses};
 use super::status::marking::MarkProgress;
 use super::status::marks::MarkStatus;
 use super::status::proof::{PossibleLossReport, VerificationReport};
@@ -14,6 +16,7 @@ use super::status::source::SourceFigures;
 use super::telemetry::Telemetry;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
+use crate::common::lasting_losses::LossEntry;
 use crate::common::log::{LogCode, OngoingError};
 use crate::common::lsn::Lsn;
 
@@ -168,8 +171,16 @@ impl Telemetry {
             .turn_verification_off(reason, Now::read());
     }
 
-    pub(crate) fn stored_losses(&self, causes: Vec<PossibleLossReport>) {
-        self.reporter.source.comparisons.lock().stored_losses = causes;
+    /// Replaces the status's copy of the possible losses that the source stores with its offset.
+    pub(crate) fn possible_losses(&self, entries: &[LossEntry], others: Vec<PossibleLossReport>) {
+        self.reporter.board.lock().losses = ListedLosses::of(entries);
+        let reports = entries.iter().filter_map(lasting::report).chain(others);
+        self.reporter.source.comparisons.lock().stored_losses = reports.collect();
+    }
+
+    /// Reports how many events of the dead-letter topic were replayed, and how many are pending or were discarded.
+    pub(crate) fn dead_letter_outcomes(&self, outcomes: DeadLetterOutcomes) {
+        self.reporter.source.comparisons.lock().dead_letters = outcomes;
     }
 
     pub(crate) fn loss_causes(&self, causes: Vec<PossibleLossReport>) {

@@ -15,14 +15,12 @@ use super::reports::{About, State};
 use super::status::board::Board;
 use super::status::change_events::ChangeEventReports;
 use super::status::concerns::ConcernKind;
-use super::status::lasting;
 use super::status::recent::ActivityLog;
 use super::status::reconciliation::ReconciliationRun;
 use super::status::servers::Servers;
 use super::status::source::SourceReports;
 use crate::common::diagnostic::{ConnectorFiles, Diagnostic};
 use crate::common::error::{Class, Failure};
-use crate::common::lasting_losses::{LastingLoss, LastingLosses};
 use crate::common::log::{CodedMessage, LogCode, error, warn};
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -66,10 +64,6 @@ impl Telemetry {
     /// Reports `state`. If the state has an error, `code` is its log code, and `parts` are its parts.
     fn enter(&self, state: State, code: LogCode, parts: Option<Diagnostic>) {
         self.reporter.source.comparisons.lock().enter(&state);
-        if matches!(state, State::Standby { .. }) {
-            // The active process finds them in the offset, and may clear them.
-            self.lasting_losses().recall(Vec::new());
-        }
         if let Some(error) = state.error() {
             let facts = parts.as_ref().map(Diagnostic::without_remedy);
             self.reporter
@@ -166,22 +160,6 @@ impl Telemetry {
         }
     }
 
-    /// The possible losses that a source stores with each offset.
-    pub(crate) fn lasting_losses(&self) -> &LastingLosses {
-        &self.reporter.lasting_losses
-    }
-
-    /// Adds a possible loss to the status and the next offset, and logs its warning if it is new.
-    pub(crate) fn raise_lasting_loss(&self, loss: LastingLoss) {
-        let concern = lasting::concern(&loss);
-        if self.lasting_losses().raise(loss)
-            && let Some(concern) = concern
-        {
-            let cause = Diagnostic::new(concern.cause);
-            warn!(concern.kind.code(), message = cause.as_field());
-        }
-    }
-
     /// Replaces the conditions of one `kind` that need an operator, and logs a warning for each new
     /// one.
     pub(crate) fn set_concerns(
@@ -246,16 +224,16 @@ impl Telemetry {
     /// Counts `n` events that were skipped deliberately. `reason` becomes a metric label.
     pub(crate) fn dropped(&self, reason: &'static str, n: u64) {
         *self.reporter.dropped.lock().entry(reason).or_default() += n;
-        // The other reasons concern no event, or one that the configuration asks to drop.
-        if matches!(reason, "poison" | "not_routed") {
-            self.lasting_losses()
-                .add_count(LastingLoss::SkippedEvents, n);
-            let text = format!("an event was skipped ({reason})");
-            self.reporter
-                .recent
-                .lock()
-                .add_error(LogCode::EventDropped, &text);
-        }
+    }
+
+    /// As [`Telemetry::dropped`], for events that the configuration does not ask to drop.
+    pub(crate) fn skipped(&self, reason: &'static str, n: u64) {
+        self.dropped(reason, n);
+        let text = format!("an event was skipped ({reason})");
+        self.reporter
+            .recent
+            .lock()
+            .add_error(LogCode::EventDropped, &text);
     }
 
     /// Counts an event that was written to the dead-letter topic. `cause` becomes a metric label.
@@ -288,24 +266,6 @@ impl Telemetry {
             .lock()
             .dead_letter_count
             .replay_may_reorder = may;
-    }
-
-    /// Counts pending dead-letter records that Kafka has deleted before they were replayed or
-    /// discarded.
-    pub(crate) fn dead_letters_lost(&self, records: usize) {
-        self.lasting_losses()
-            .add_count(LastingLoss::LostDeadLetters, records as u64);
-    }
-
-    /// Clears the status warnings about skipped events and lost dead-letter records, which an
-    /// operator acknowledges with a request to restart the connector. A source keeps them over any other restart.
-    pub(crate) fn acknowledge_losses(&self) {
-        self.lasting_losses().remove(|loss| {
-            matches!(
-                loss,
-                LastingLoss::SkippedEvents | LastingLoss::LostDeadLetters
-            )
-        });
     }
 
     /// Reports how many `aggregates` have their later events held back, and how many pending
@@ -400,8 +360,6 @@ pub(super) struct Reporter {
     pub(super) dropped: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) dead_letters: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) errors: [AtomicU64; Class::ALL.len()],
-    /// The board and the comparisons share this list.
-    pub(super) lasting_losses: LastingLosses,
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,
     /// The number of consumer group rebalances and reconciliation runs that the connector has
@@ -421,20 +379,15 @@ pub(super) struct Reporter {
 
 impl Reporter {
     pub(super) fn new(about: About, now: Now) -> Self {
-        let board = Board::new(now);
-        let lasting_losses = board.source.lasting_losses.clone();
-        let source = SourceReports::default();
-        source.comparisons.lock().lasting_losses = lasting_losses.clone();
         Self {
             about,
             created_at: now.monotonic,
-            board: Mutex::new(board),
+            board: Mutex::new(Board::new(now)),
             topics: Mutex::default(),
             dropped: Mutex::default(),
             dead_letters: Mutex::default(),
             errors: Default::default(),
             retries: AtomicU64::default(),
-            lasting_losses,
             reconnects: AtomicU64::default(),
             assignments: AtomicU64::default(),
             delivered: AtomicU64::default(),
@@ -442,7 +395,7 @@ impl Reporter {
             last_delivered_us: AtomicI64::default(),
             last_beat_ms: AtomicU64::default(),
             recent: Mutex::default(),
-            source,
+            source: SourceReports::default(),
             change_events: Mutex::default(),
         }
     }

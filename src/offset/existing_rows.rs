@@ -72,11 +72,6 @@ impl ExistingRowsLoss {
         }
     }
 
-    /// Whether the possible loss includes events whose rows have been deleted since, which no comparison finds.
-    pub(crate) fn includes_deleted_rows(self) -> bool {
-        self == Self::OffsetSet
-    }
-
     /// The cause and its remedies, for the log and `check`.
     pub(crate) fn warning(self) -> Diagnostic {
         Diagnostic::new(self.cause())

@@ -9,9 +9,9 @@ use super::lineage::StartStamp;
 use super::others::FoundOffset;
 use super::{
     Backend, FileStore, Horizon, LoadedOffsets, Location, Metadata, Mode, OffsetIdentity,
-    OffsetState, OffsetStore, OtherOffset, Ownership, SnapshotMembers, WalEvidence, codec,
+    OffsetState, OffsetStore, OtherOffset, Ownership, PossibleLosses, SnapshotMembers, WalEvidence,
+    codec,
 };
-use crate::common::lasting_losses::LastingLosses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::SourceConnector;
 
@@ -70,14 +70,14 @@ impl OffsetStore {
         path: &Path,
         connector: &SourceConnector,
         members: Value,
-        losses: &LastingLosses,
+        losses: &PossibleLosses,
     ) -> Self {
         let backend = Backend::File(FileStore::open(path, connector).await.unwrap());
         let mut store = Self::new(connector, backend);
         let offset = codec::decode(serde_json::from_value(members).unwrap());
         let stored = offset.position_in(store.state.mode);
         store.loaded = Some(Arc::new(offset));
-        store.state.lasting_losses = losses.clone();
+        store.state.possible_losses = losses.clone();
         store.recall(Ownership::default(), stored.as_ref());
         store
     }

@@ -11,11 +11,10 @@
 use std::sync::Arc;
 
 use super::{
-    HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership, SlotFacts,
-    SnapshotState, StoredOffset,
+    HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership,
+    PossibleLosses, SlotFacts, SnapshotState, StoredOffset,
 };
 use crate::common::error::Failure;
-use crate::common::lasting_losses::LastingLosses;
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
 use crate::config::SourceConnector;
@@ -244,13 +243,12 @@ impl OffsetStore {
         ownership: Ownership,
         publication: &str,
         horizon: HorizonTracker,
-        losses: &LastingLosses,
+        losses: &PossibleLosses,
     ) {
+        self.state.possible_losses = losses.clone();
         self.continue_from(lineage, ownership);
         self.state.publications.switch_to(publication);
         self.state.horizon = horizon;
-        losses.recall(self.state.lasting_losses.entries());
-        self.state.lasting_losses = losses.clone();
     }
 
     /// The offsets with unfinished snapshots that the connector's own offset has superseded. Without that

@@ -69,7 +69,7 @@ pub(crate) use others::OtherOffset;
 use others::ReadScope;
 pub(crate) use ownership::is_complete;
 pub(crate) use ownership::{Own, OwnTables, Ownership};
-pub(crate) use possible_loss::{PossibleLoss, PossibleLosses, StoredLosses};
+pub(crate) use possible_loss::{Ending, PossibleLoss, PossibleLosses, StoredLosses};
 pub(crate) use publication_names::PublicationNames;
 pub(crate) use slot_facts::SlotFacts;
 pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
@@ -282,7 +282,7 @@ impl OffsetStore {
     pub(crate) fn on_stored(&self) {
         self.state.snapshots.on_stored();
         self.state.write_requests.on_stored();
-        self.state.lasting_losses.on_stored();
+        self.state.possible_losses.on_stored();
     }
 
     /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_records`] keep the loaded offset,

@@ -12,7 +12,6 @@ use super::{
     EvidenceLog, HorizonTracker, Metadata, Mode, OffsetIdentity, Ownership, Partial,
     PossibleLosses, PublicationNames, SnapshotLog, codec,
 };
-use crate::common::lasting_losses::LastingLosses;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::SourceConnector;
 
@@ -31,7 +30,6 @@ pub(super) struct OffsetState {
     pub(super) snapshots: SnapshotLog,
     pub(super) source_time: SourceTime,
     pub(super) possible_losses: PossibleLosses,
-    pub(super) lasting_losses: LastingLosses,
     pub(super) stamp: StartStamp,
     pub(super) write_requests: WriteRequests,
     pub(super) publications: PublicationNames,
@@ -54,7 +52,7 @@ impl OffsetState {
     pub(super) fn has_unstored_changes(&self) -> bool {
         self.ownership.is_owed()
             || self.write_requests.is_due()
-            || self.lasting_losses.has_unstored_changes()
+            || self.possible_losses.has_unstored_changes()
             || self.horizon.has_unstored_changes()
             || (self.mode == Mode::ChangeEvents && self.snapshots.has_unstored())
     }
@@ -62,7 +60,7 @@ impl OffsetState {
     pub(super) fn has_urgent_changes(&self, at: Lsn) -> bool {
         self.ownership.is_owed()
             || self.write_requests.is_due()
-            || self.lasting_losses.has_unstored_changes()
+            || self.possible_losses.has_unstored_changes()
             || self.horizon.has_urgent_changes(at)
             || (self.mode == Mode::ChangeEvents && self.snapshots.has_later_version())
     }
@@ -125,7 +123,7 @@ impl OffsetState {
         };
         metadata.horizon = horizon.filter(|_| self.mode == Mode::Outbox);
         // After the horizon, so that a loss that is moving from there to this list is in at least one of them.
-        metadata.lasting_losses = self.lasting_losses.for_offset();
+        metadata.lasting_losses = self.possible_losses.list_for_offset();
         metadata
     }
 }

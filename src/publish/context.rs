@@ -19,13 +19,29 @@ use crate::common::lsn::Lsn;
 use crate::config::{Definition, SourceConnector, Worker};
 use crate::kafka::Fallback;
 use crate::observability::Telemetry;
-use crate::offset::{Ownership, TableWait};
+use crate::offset::{Ownership, PossibleLosses, TableWait};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::producer::BatchSize;
 use crate::source::SessionFactory;
 use crate::source::Streaming;
 use crate::start::RecoverOptions;
 use crate::verify::outbox::horizon::LateTables;
+
+/// What a source keeps over its restarts, until its configuration changes. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct SourceMemory {
+    pub(crate) losses: PossibleLosses,
+    finished_snapshots: FinishedSnapshots,
+}
+
+impl SourceMemory {
+    pub(crate) fn new(telemetry: &Telemetry) -> Self {
+        Self {
+            losses: PossibleLosses::reporting_to(telemetry),
+            finished_snapshots: FinishedSnapshots::default(),
+        }
+    }
+}
 
 /// A connector's configuration and handles. Only the startup of an attempt changes it.
 pub(crate) struct Context {
@@ -38,6 +54,7 @@ pub(crate) struct Context {
     /// The credentials that this attempt uses.
     pub(super) credentials_in_use: Credentials,
     pub(super) telemetry: Telemetry,
+    pub(super) losses: PossibleLosses,
     pub(super) monitor: MonitorHandle,
     /// Shutdown and pause requests.
     pub(super) control: Control,
@@ -94,7 +111,7 @@ impl Context {
         telemetry: Telemetry,
         control: Control,
         requests: SourceRequests,
-        finished_snapshots: FinishedSnapshots,
+        memory: SourceMemory,
     ) -> (Self, Learned, SlotMonitor) {
         let learned = Learned {
             has_streamed: false,
@@ -119,7 +136,7 @@ impl Context {
             telemetry.clone(),
             control.stop.clone(),
         );
-        let observers = Observers::new(&telemetry, &requests);
+        let observers = Observers::new(&telemetry, &memory.losses, &requests);
         let context = Self {
             worker,
             credentials_in_use,
@@ -138,7 +155,8 @@ impl Context {
             ownership: Ownership::default(),
             catalog_change: Arc::default(),
             snapshot_handover: SnapshotHandover::default(),
-            finished_snapshots,
+            finished_snapshots: memory.finished_snapshots,
+            losses: memory.losses,
             observers,
             recover_once: None,
         };

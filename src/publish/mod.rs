@@ -31,7 +31,8 @@ mod table_findings;
 mod tasks;
 mod timer;
 
-pub(crate) use incremental::{FinishedSnapshots, load_obstacle};
+pub(crate) use context::SourceMemory;
+pub(crate) use incremental::load_obstacle;
 pub(crate) use pipeline::counters::announce_change_events;
 pub(crate) use pipeline::tombstones::tombstone_warnings;
 pub(crate) use startup::close_gap::Recovered;

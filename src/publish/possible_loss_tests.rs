@@ -7,9 +7,7 @@ use super::*;
 use crate::common::lsn::Lsn;
 use crate::config::SourceConnector;
 use crate::observability::{About, Direction, Observability};
-use crate::offset::{HorizonTracker, Mode};
-use crate::publish::observers::OutboxLosses;
-use crate::publish::requests::SourceRequests;
+use crate::offset::{Mode, PossibleLosses};
 
 #[derive(Debug, Clone, Copy)]
 enum Column {
@@ -44,9 +42,9 @@ const OF_CONNECTOR: [(Mode, &str, &str); 15] = [
     (Mode::ChangeEvents, r#""has_gap":false,"has_skipped_row":false,"doubt":"unknown_rules""#,       "ends ends ends ends stays stays stays ends"),
     (Mode::ChangeEvents, r#""has_gap":false,"has_skipped_row":false,"doubt":"incomplete_load""#,     "ends ends ends ends stays stays stays ends"),
     (Mode::ChangeEvents, r#""has_gap":false,"has_skipped_row":false,"doubt":"offset_set""#,          "ends ends ends ends stays stays stays ends"),
-    (Mode::ChangeEvents, r#""has_gap":false,"has_skipped_row":false,"has_later":true"#,              "ends ends changes changes changes changes changes ends"),
-    (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"later""#,               "ends ends changes changes changes changes changes ends"),
-    (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"offset_set""#,          "ends ends ends ends stays stays stays ends"),
+    (Mode::ChangeEvents, r#""has_gap":false,"has_skipped_row":false,"has_later":true"#,              "stays stays stays stays stays stays stays ends"),
+    (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"later""#,               "stays stays stays stays stays stays stays ends"),
+    (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"offset_set""#,          "changes changes changes changes stays stays stays ends"),
     (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"abandoned_snapshot""#,  "ends ends ends ends stays stays stays ends"),
     (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"renamed""#,             "ends ends ends ends stays stays stays ends"),
     (Mode::Outbox,       r#""has_gap":false,"has_skipped_row":false,"doubt":"skipped_snapshot""#,    "ends ends ends ends stays stays stays ends"),
@@ -61,10 +59,10 @@ const LISTED: [(Mode, &str, &str); 8] = [
     (Mode::Outbox,       r#""deleted_before_publication","table":"a.b""#,                             "stays stays stays stays stays stays stays ends"),
     (Mode::Outbox,       r#""unknown_table","table":"a.b","root":"a.c""#,                             "stays stays stays stays stays stays stays ends"),
     (Mode::Outbox,       r#""lost_offset""#,                                                          "ends ends ends stays stays stays stays ends"),
-    (Mode::Outbox,       r#""skipped_events""#,                                                       "stays stays stays stays stays ends stays ends"),
-    (Mode::ChangeEvents, r#""skipped_events""#,                                                       "ends ends stays stays stays ends stays ends"),
-    (Mode::Outbox,       r#""lost_dead_letters""#,                                                    "stays stays stays stays stays ends stays ends"),
-    (Mode::Outbox,       r#""later","table":"a.b""#,                                                  "changes changes changes changes changes changes changes ends"),
+    (Mode::Outbox,       r#""skipped_events""#,                                                       "stays stays stays stays stays stays stays ends"),
+    (Mode::ChangeEvents, r#""skipped_events""#,                                                       "ends ends stays stays stays stays stays ends"),
+    (Mode::Outbox,       r#""lost_dead_letters""#,                                                    "stays stays stays stays stays stays stays ends"),
+    (Mode::Outbox,       r#""later","table":"a.b""#,                                                  "stays stays stays stays stays stays stays ends"),
 ];
 
 /// The offset that follows `column`, if the connector has started from an offset with `members`.
@@ -86,19 +84,15 @@ async fn offset_after(column: Column, mode: Mode, members: Value) -> Map<String,
     });
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("offsets");
-    let losses = telemetry.lasting_losses();
+    let losses = &PossibleLosses::reporting_to(&telemetry);
     let mut store = OffsetStore::started_from(&path, &connector, members, losses).await;
     let at = Lsn::new(100).unwrap();
     match column {
-        Column::Comparison | Column::Repair => drop(clear(&store, &telemetry, Some("d"))),
-        Column::WholeSnapshot => on_snapshot(&store, &telemetry, true),
-        Column::Recovery => clear_existing_rows(&store, &telemetry),
-        Column::ForcedRecovery => {
-            let horizon = HorizonTracker::default();
-            OutboxLosses::new(horizon, telemetry.clone(), SourceRequests::default()).dismiss();
-        }
+        Column::Comparison | Column::Repair => drop(clear(&store, Some("d"))),
+        Column::WholeSnapshot => on_snapshot(&store, true),
+        Column::Recovery => end(&store, Ending::AllRowsPublished),
+        Column::ForcedRecovery => end(&store, Ending::ForcedRecovery),
         Column::Restart => {
-            telemetry.acknowledge_losses();
             let members = Value::Object(store.members_at(at));
             store = OffsetStore::started_from(&path, &connector, members, losses).await;
         }
@@ -106,7 +100,7 @@ async fn offset_after(column: Column, mode: Mode, members: Value) -> Map<String,
             store.set(at).await.unwrap();
             return store.written().await.unwrap().unwrap();
         }
-        Column::Dismissal => drop(clear(&store, &telemetry, None)),
+        Column::Dismissal => drop(clear(&store, None)),
     }
     store.members_at(at)
 }
@@ -136,4 +130,18 @@ async fn each_action_ends_only_its_possible_losses() {
         let found = row(mode, "walpost_losses", &text).await;
         assert_eq!(found, expected, "{mode:?} {text}");
     }
+}
+
+#[tokio::test]
+async fn a_comparison_ends_only_the_losses_that_preceded_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("offsets");
+    let connector = SourceConnector::for_test(&[]);
+    let losses = PossibleLosses::default();
+    let store = OffsetStore::started_from(&path, &connector, json!({ "lsn": 100 }), &losses).await;
+    losses.raise(PossibleLoss::Gap);
+    let before = losses.stored().unwrap().id;
+    losses.raise(PossibleLoss::SkippedRow);
+    assert_eq!(clear(&store, Some(&before)).refused.len(), 1);
+    assert!(losses.stored().unwrap().has_gap);
 }

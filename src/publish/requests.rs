@@ -130,6 +130,9 @@ pub(crate) struct SnapshotReceipt {
     pub(crate) refused: Vec<String>,
     /// The tables that may still differ from their topics, in the reply to a comparison's result.
     pub(crate) marked: Vec<MarkedTable>,
+    /// Dismissed dead letters may still block their keys, because only a start reads which ones Kafka has.
+    #[serde(skip)]
+    pub(crate) needs_restart: bool,
 }
 
 #[cfg(test)]

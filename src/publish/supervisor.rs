@@ -11,8 +11,7 @@ use tracing::{debug, info};
 
 use super::Recovered;
 use super::attempt::{self, AttemptEnd};
-use super::context::{Context, Learned};
-use super::incremental::FinishedSnapshots;
+use super::context::{Context, Learned, SourceMemory};
 use super::observers::Observers;
 use super::outage;
 use super::requests::SourceRequests;
@@ -60,16 +59,10 @@ pub(crate) async fn run(
     telemetry: Telemetry,
     control: Control,
     requests: SourceRequests,
-    finished_snapshots: FinishedSnapshots,
+    memory: SourceMemory,
 ) -> Result<(), Failure> {
     let (mut context, mut learned, monitor) = Context::new(
-        worker,
-        connector,
-        definition,
-        telemetry,
-        control,
-        requests,
-        finished_snapshots,
+        worker, connector, definition, telemetry, control, requests, memory,
     );
     Observers::start(&mut context)?;
     let outcome = supervise(&mut context, &mut learned, monitor).await;
@@ -90,6 +83,7 @@ pub(crate) async fn recover(
     let mut connector = connector.clone();
     connector.errors.max_retries = Some(0);
     let telemetry = Observability::new().connector(about(worker, &connector));
+    let memory = SourceMemory::new(&telemetry);
     let control = Control::new(
         CancellationToken::new(),
         watch::channel(false).1,
@@ -105,7 +99,7 @@ pub(crate) async fn recover(
         telemetry,
         control,
         SourceRequests::default(),
-        FinishedSnapshots::default(),
+        memory,
     );
     context.recover_once = Some(options);
     context.table_log.note_manual_recovery();
@@ -299,7 +293,7 @@ fn report_remedy(context: &Context, remedy: Remedy, failure: &Failure) {
                 error = %failure,
                 "kafka rejects an event, skipping it (errors.tolerance=all)"
             );
-            context.telemetry.dropped("poison", 1);
+            context.losses.add_skipped_events("poison", 1);
         }
     }
 }

@@ -188,7 +188,7 @@ impl StartupFacts {
     }
 
     pub(crate) fn stored_existing_rows_loss(&self) -> Option<ExistingRowsLoss> {
-        self.possible_losses.as_ref()?.existing_rows
+        self.possible_losses.as_ref()?.existing_rows_loss()
     }
 
     pub(crate) fn offset(&self) -> Option<Lsn> {

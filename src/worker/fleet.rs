@@ -21,7 +21,7 @@ pub(crate) use crate::common::state::RunState;
 use crate::config::{Config, Connector, Definition, Worker};
 use crate::observability::{Observability, Servers, SlotRole, Telemetry};
 use crate::publish::requests::{Clearance, SourceRequests, StreamCall};
-use crate::publish::{self, FinishedSnapshots};
+use crate::publish::{self, SourceMemory};
 use crate::reconcile::schedule;
 use crate::sink;
 
@@ -192,7 +192,7 @@ impl Fleet {
         self.send_command(name, LifecycleCommand::Stop).await
     }
 
-    /// Stops a connector gracefully and starts it again, which also acknowledges the losses in its
+    /// Stops a connector gracefully and starts it again, which dismisses the losses in a sink's
     /// status. A connector that was stopped on request stays stopped.
     pub(crate) async fn restart(&self, name: &str) -> Result<(), Failure> {
         self.send_command(name, LifecycleCommand::Restart).await
@@ -296,7 +296,7 @@ struct Supervisor {
     observability: Observability,
     telemetry: Telemetry,
     requests: SourceRequests,
-    finished_snapshots: FinishedSnapshots,
+    memory: SourceMemory,
     /// Counts pending dead-letter records, also while the connector is stopped or has failed.
     dlq_monitor: Option<Monitor>,
     /// Measures the slot of a failed source until its next start.
@@ -320,13 +320,14 @@ struct ConnectorThread {
 impl Supervisor {
     fn new(fleet: &Fleet, assignment: Assignment, paused: bool) -> Self {
         let telemetry = assignment.report_to(&fleet.observability);
+        let memory = SourceMemory::new(&telemetry);
         let mut supervisor = Self {
-            dlq_monitor: assignment.monitor_dlq(&telemetry),
+            dlq_monitor: assignment.monitor_dlq(&telemetry, &memory),
             slot_monitor: None,
             keeps_running: fleet.keeps_running,
             telemetry,
             requests: SourceRequests::default(),
-            finished_snapshots: FinishedSnapshots::default(),
+            memory,
             assignment,
             members: Arc::clone(&fleet.members),
             observability: fleet.observability.clone(),
@@ -389,7 +390,9 @@ impl Supervisor {
             }
             LifecycleCommand::Restart => {
                 self.stop_thread().await;
-                self.telemetry.acknowledge_losses();
+                if matches!(self.assignment.connector, Connector::Sink(_)) {
+                    self.telemetry.dismiss_sink_losses();
+                }
                 if !stopped {
                     self.start();
                 }
@@ -398,9 +401,9 @@ impl Supervisor {
                 self.stop_thread().await;
                 self.observability.forget(&self.telemetry);
                 self.telemetry = assignment.report_to(&self.observability);
-                self.dlq_monitor = assignment.monitor_dlq(&self.telemetry);
+                self.memory = SourceMemory::new(&self.telemetry);
+                self.dlq_monitor = assignment.monitor_dlq(&self.telemetry, &self.memory);
                 self.requests.discard_verification_request();
-                self.finished_snapshots = FinishedSnapshots::default();
                 self.assignment = *assignment;
                 if !stopped {
                     self.start();
@@ -455,10 +458,10 @@ impl Supervisor {
         let assignment = self.assignment.clone();
         let telemetry = self.telemetry.clone();
         let requests = self.requests.clone();
-        let finished_snapshots = self.finished_snapshots.clone();
+        let memory = self.memory.clone();
         let name = assignment.connector.name().to_owned();
         let work = move || {
-            let outcome = assignment.run_blocking(telemetry, control, requests, finished_snapshots);
+            let outcome = assignment.run_blocking(telemetry, control, requests, memory);
             // The supervisor may already have been dropped.
             let _ = sender.send(outcome);
         };
@@ -573,9 +576,15 @@ impl Assignment {
         error_span!("connector", name = self.connector.name())
     }
 
-    fn monitor_dlq(&self, telemetry: &Telemetry) -> Option<Monitor> {
+    fn monitor_dlq(&self, telemetry: &Telemetry, memory: &SourceMemory) -> Option<Monitor> {
         let _span = self.span().entered();
-        Monitor::start(&self.worker, &self.connector, &self.definition, telemetry)
+        Monitor::start(
+            &self.worker,
+            &self.connector,
+            &self.definition,
+            telemetry,
+            &memory.losses,
+        )
     }
 
     /// Runs the connector until it ends, on the calling thread. Each connector has its own runtime,
@@ -585,7 +594,7 @@ impl Assignment {
         telemetry: Telemetry,
         control: Control,
         requests: SourceRequests,
-        finished_snapshots: FinishedSnapshots,
+        memory: SourceMemory,
     ) -> Result<(), Failure> {
         let files = self.definition.files_of(&self.connector);
         files.clone().assign_to_thread();
@@ -608,7 +617,7 @@ impl Assignment {
                         telemetry,
                         control,
                         requests,
-                        finished_snapshots,
+                        memory,
                     )
                     .await
                 }

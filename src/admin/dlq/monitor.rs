@@ -21,7 +21,8 @@ use crate::common::log::{LogCode, warn};
 use crate::config::{Connector, DeadLetters, Definition, Worker};
 use crate::deadletter::{Action, Ledger, Log, loss_warning};
 use crate::kafka::{Offsets, ScanStart, ScannedPartition};
-use crate::observability::Telemetry;
+use crate::observability::{DeadLetterOutcomes, Telemetry};
+use crate::offset::PossibleLosses;
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::sink::{self, LostReplays};
 
@@ -49,6 +50,7 @@ impl Monitor {
         connector: &Connector,
         definition: &Definition,
         telemetry: &Telemetry,
+        losses: &PossibleLosses,
     ) -> Option<Self> {
         let (errors, credentials) = match connector {
             Connector::Source(source) => (&source.errors, Credentials::of_source(worker, source)),
@@ -65,6 +67,7 @@ impl Monitor {
             connector: connector.clone(),
             credentials: CredentialSource::new(definition.clone(), credentials),
             telemetry: telemetry.clone(),
+            losses: losses.clone(),
             cancel: cancel.clone(),
             seen: Seen::default(),
         };
@@ -83,6 +86,8 @@ struct Counter {
     connector: Connector,
     credentials: Arc<CredentialSource>,
     telemetry: Telemetry,
+    /// Only a source stores its lost records.
+    losses: PossibleLosses,
     /// Ends a scan, which blocks the thread.
     cancel: CancellationToken,
     seen: Seen,
@@ -95,6 +100,8 @@ struct Seen {
     log_starts: Offsets,
     next: Offsets,
     ledger: Ledger,
+    replayed: u64,
+    discarded: u64,
     /// When each of a sink's events was first replayed.
     replays: HashMap<String, i64>,
     lost_replays: LostReplays,
@@ -155,6 +162,11 @@ impl Counter {
         if let Connector::Sink(sink) = &self.connector {
             let read = (&seen.ledger, &seen.next, &seen.replays);
             count += seen.lost_replays.count(sink, log, read).await?;
+        } else {
+            self.telemetry.dead_letter_outcomes(DeadLetterOutcomes {
+                replayed: seen.replayed,
+                unpublished: seen.discarded + count as u64,
+            });
         }
         Ok(count)
     }
@@ -214,7 +226,10 @@ impl Counter {
                 topic,
                 message = warning.as_field()
             );
-            self.telemetry.dead_letters_lost(lost);
+            match self.connector {
+                Connector::Sink(_) => self.telemetry.sink_lost_dead_letters(lost as u64),
+                _ => self.losses.add_lost_dead_letters(lost as u64),
+            }
         }
         Ok(seen.advance(scanned) && lost == 0 && intact.len() == seen.topic_ids.len())
     }
@@ -241,6 +256,11 @@ impl Seen {
             && let Some(id) = audit.letter.filter(|_| audit.action.settles())
         {
             self.ledger.settle(id);
+            if audit.action == Action::Replayed {
+                self.replayed += 1;
+            } else {
+                self.discarded += 1;
+            }
             if let (true, Action::Replayed, Some(event)) = (is_sink, audit.action, audit.event_id) {
                 self.replays.entry(event).or_insert(audit.time_ms);
             }

@@ -15,7 +15,7 @@ use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::{Config, SnapshotMode, SourceConnector, Worker};
-use crate::offset::{ExistingRowsLoss, Gap, Own, RowScope, SnapshotState};
+use crate::offset::{ExistingRowsLoss, Gap, Own, RowScope, SnapshotState, StoredLosses};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
 use crate::records::{Item, Outcome, RecordBuilder, exposed_columns, verify_hidden};
@@ -41,7 +41,9 @@ pub(crate) struct Verified {
     pub(crate) conflicts: Conflicts,
     /// Why Kafka may lack existing rows, according to the offset or to the next start.
     pub(crate) existing_rows_loss: Option<ExistingRowsLoss>,
-    /// The id of the stored warning about that, if the comparison has covered all rows of all tables.
+    /// The offset also warns of skipped events that have no row, which no comparison disproves.
+    pub(crate) needs_dismissal: bool,
+    /// The id of the stored warning, if the comparison has covered all rows of all tables.
     warning_id: Option<String>,
 }
 
@@ -50,13 +52,10 @@ impl Verified {
     pub(crate) fn disproved_warning(&self) -> Option<&str> {
         let findings = Findings::of(self);
         let (conclusion, _) = findings.conclusion();
-        let is_proven = matches!(conclusion, Conclusion::Verified | Conclusion::Repaired)
-            && findings.unverified == 0;
-        let may_lack_events = self.report.has_deleted_rows
-            && self
-                .existing_rows_loss
-                .is_some_and(ExistingRowsLoss::includes_deleted_rows);
-        if is_proven && !may_lack_events {
+        // An empty outbox proves nothing about deleted rows, but the warning about those may stay anyway.
+        let has_all_rows = matches!(conclusion, Conclusion::Verified | Conclusion::Repaired)
+            || (conclusion == Conclusion::NothingVerified && self.needs_dismissal);
+        if has_all_rows && findings.unverified == 0 {
             self.warning_id.as_deref()
         } else {
             None
@@ -158,6 +157,10 @@ pub(crate) async fn verify(
         repaired,
         conflicts,
         existing_rows_loss,
+        needs_dismissal: facts
+            .possible_losses
+            .as_ref()
+            .is_some_and(StoredLosses::has_deleted_rows_loss),
         warning_id: facts
             .possible_losses
             .filter(|_| covers_all)

@@ -87,6 +87,11 @@ impl ConnectorApi {
         Ok(state.unwrap_or_default().to_owned())
     }
 
+    pub(super) async fn is_sink(&self) -> Result<bool, Failure> {
+        let answer = self.send(Method::GET, "status", Bytes::new()).await?;
+        Ok(answer.into_body::<Value>()?["type"] == "sink")
+    }
+
     /// Returns once the restart is accepted. In cluster mode, it happens afterwards.
     pub(super) async fn restart(&self) -> Result<(), Failure> {
         let route = "restart?includeTasks=true";

@@ -98,6 +98,9 @@ pub(crate) async fn recover(
             .detail("This recovery has not accounted for every row of the outbox.")
             .step(NextStep::repair_of_rows());
         advice.diagnostic(warning);
+    } else if recovered.needs_dismissal {
+        advice.diagnostic(deleted_rows_warning().detail("Dismiss it once the connector streams."));
+        advice.alternative(&dismissal(config));
     }
     if let Some(slot) = &recovered.previous_slot {
         advice.diagnostic(crate::start::slot_owner::left_behind(slot));
@@ -167,7 +170,10 @@ pub(crate) async fn verify(
         ..
     } = &verified;
     let warning = match verified.disproved_warning() {
-        Some(id) => Warning::clear(config, url, id).await,
+        Some(id) => match Warning::clear(config, url, id).await {
+            Warning::Cleared if verified.needs_dismissal => Warning::Stays(None),
+            warning => warning,
+        },
         None if verified.existing_rows_loss.is_some() => Warning::Stays(None),
         None => Warning::None,
     };
@@ -284,6 +290,10 @@ fn advise_on_warning(
         Warning::Stays(Some(failure)) => {
             advice.diagnostic(failure.diagnostic().within("the connector's warning stays"));
         }
+        Warning::Stays(None) if verified.disproved_warning().is_some() => {
+            advice.diagnostic(deleted_rows_warning());
+            advice.alternative(&dismissal(config));
+        }
         Warning::Stays(None) if verified.has_unproven_rows() => {
             advice.diagnostic(
                 Diagnostic::new("Kafka may never have had the unverified rows").detail(
@@ -306,6 +316,11 @@ fn advise_on_warning(
             &["verify", "--all", "--repair"],
         )),
     }
+}
+
+fn deleted_rows_warning() -> Diagnostic {
+    Diagnostic::new("every row that still exists is in Kafka, but the connector's warning stays")
+        .detail("No comparison can find skipped logical messages, or skipped events whose rows were deleted.")
 }
 
 fn dismissal(config: &Config) -> Step {

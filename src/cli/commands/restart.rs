@@ -86,16 +86,30 @@ pub(crate) async fn restart(
         return Ok((text + &render(&before), NOT_WELL));
     }
     let earlier = connector.map(|connector| connector.runs.as_slice());
+    let mut dismissed = connector.map(lost_events).unwrap_or_default();
+    if !dismissed.is_empty() && !api.is_sink().await? {
+        dismissed.clear();
+    }
     let requested = Instant::now();
     progress!("requesting the restart, which waits for the connector to stop");
     api.restart().await?;
     let (outcome, verdict) = wait(&process, name, earlier.unwrap_or_default(), requested).await?;
-    Ok(render_outcome(
-        outcome,
-        &verdict,
-        name,
-        process.files.is_some(),
-    ))
+    let (mut text, code) = render_outcome(outcome, &verdict, name, process.files.is_some());
+    if !dismissed.is_empty() && outcome != Outcome::NotBegun {
+        let sentence = format!("The restart has dismissed: {}.", dismissed.join("; "));
+        text += &Layout::stdout().paragraph(0, &sentence);
+    }
+    Ok((text, code))
+}
+
+/// The titles of the warnings that the restart of a sink ends.
+fn lost_events(connector: &ConnectorVerdict) -> Vec<&str> {
+    connector
+        .problems
+        .iter()
+        .filter(|note| note.code == LogCode::EventDropped || note.code == LogCode::DeadLettersLost)
+        .map(|note| note.title.as_str())
+        .collect()
 }
 
 /// Returns the output and the exit code.

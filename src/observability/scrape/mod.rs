@@ -7,7 +7,6 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::common::error::Class;
-use crate::common::lasting_losses::LastingLoss;
 use crate::observability::clock::Now;
 use crate::observability::metrics::exposition::{Families, MetricsFormat, Sample};
 use crate::observability::metrics::series::{Series, timestamp};
@@ -245,10 +244,7 @@ impl Series<'_> {
 
     fn dead_letters(&mut self, board: &Board) {
         let count = &board.dead_letter_count;
-        let lost = board
-            .source
-            .lasting_losses
-            .count(&LastingLoss::LostDeadLetters);
+        let lost = board.losses.lost_dead_letters;
         self.gauge(
             "walpost_pending_dead_letters",
             "Dead-letter records that are neither replayed nor discarded; absent while unknown",

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::concerns::ConcernKind;
 use super::history::{History, LagPoint};
+use super::lasting::ListedLosses;
 use super::reconciliation::ReconciliationRun;
 use super::servers::Servers;
 use super::sink::SinkBoard;
@@ -53,6 +54,7 @@ pub(in crate::observability) struct Board {
     pub(in crate::observability) unresolved: Option<UnresolvedError>,
     blocked: Option<BlockedAggregates>,
     pub(in crate::observability) dead_letter_count: DeadLetterCount,
+    pub(in crate::observability) losses: ListedLosses,
     /// Why the pending dead-letter records cannot be counted.
     pub(in crate::observability) dead_letter_error: Option<CodedMessage>,
     pub(in crate::observability) source: SourceBoard,
@@ -92,6 +94,7 @@ impl Board {
             unresolved: None,
             blocked: None,
             dead_letter_count: Default::default(),
+            losses: ListedLosses::default(),
             source: SourceBoard::new(now),
             source_figures: SourceFigures::default(),
             sink: SinkBoard::default(),

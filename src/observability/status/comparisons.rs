@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::lasting;
 use super::marking::MarkProgress;
 use super::proof::{
     PossibleLossReport, UnverifiedReport, UnverifiedStatus, VerificationReport, timestamp,
@@ -14,7 +13,6 @@ use super::proof::{
 use super::role::SlotRole;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
-use crate::common::lasting_losses::LastingLosses;
 use crate::common::log::{CodedMessage, LogCode};
 use crate::observability::clock::{Now, seconds};
 use crate::observability::metrics::series::{self, Series};
@@ -32,13 +30,30 @@ pub(in crate::observability) struct Comparisons {
     /// The state of background verification; `None` unless this process verifies the connector.
     verification: Option<Verification>,
     pub(in crate::observability) loss_causes: Vec<PossibleLossReport>,
-    /// The reasons why topics of change events may differ from their tables, as stored with the
-    /// offset.
+    /// A copy of the possible losses that the offset stores.
     pub(in crate::observability) stored_losses: Vec<PossibleLossReport>,
-    pub(in crate::observability) lasting_losses: LastingLosses,
+    pub(in crate::observability) dead_letters: DeadLetterOutcomes,
     /// The progress of marking outbox rows as sent; `None` until this process has begun to mark
     /// rows.
     pub(in crate::observability) marking: Option<MarkProgress>,
+}
+
+/// What has become of the events in a source's dead-letter topic.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DeadLetterOutcomes {
+    pub(crate) replayed: u64,
+    /// Pending or discarded.
+    pub(crate) unpublished: u64,
+}
+
+impl DeadLetterOutcomes {
+    /// Verification counts each row once, so `counted` includes the events that were replayed afterwards. Those that
+    /// were replayed earlier are not in it, and must not offset other dead letters.
+    fn still_unpublished(self, counted: u64) -> u64 {
+        counted
+            .saturating_sub(self.replayed)
+            .max(self.unpublished.min(counted))
+    }
 }
 
 /// The totals of a connector's recoveries from its outbox table since this process began to run it.
@@ -92,7 +107,7 @@ pub(crate) struct VerificationStatus {
     pub(crate) interval_seconds: Option<f64>,
     /// The number of verified events.
     pub(crate) verified_events: u64,
-    /// How many of the verified events were dead-lettered or dropped.
+    /// How many of the verified events were dropped, or dead-lettered and not replayed.
     pub(crate) unpublished_events: u64,
     pub(crate) verified_from_timestamp_seconds: Option<f64>,
     pub(crate) verified_through_timestamp_seconds: Option<f64>,
@@ -153,16 +168,14 @@ impl Comparisons {
     }
 
     pub(super) fn possible_losses(&self) -> Vec<PossibleLossReport> {
-        let entries = self.lasting_losses.entries();
         let mut losses = self.loss_causes.clone();
-        losses.extend(entries.iter().filter_map(lasting::report));
         losses.extend_from_slice(&self.stored_losses);
         losses
     }
 
     /// Discards the verification results when the connector stops or becomes a standby, because
-    /// another process may verify from then on. A standby also discards the possible losses that the
-    /// offset stores.
+    /// another process may verify from then on. A standby also discards the possible losses that await
+    /// a comparison.
     pub(in crate::observability) fn enter(&mut self, state: &State) {
         if matches!(state, State::Standby { .. } | State::Stopped { .. }) {
             self.verification = None;
@@ -170,7 +183,6 @@ impl Comparisons {
         if matches!(state, State::Standby { .. }) {
             // The active process finds them in the offset.
             self.loss_causes.clear();
-            self.stored_losses.clear();
         }
     }
 
@@ -233,7 +245,9 @@ impl Comparisons {
             missing_events: (proof.missing > 0 || is_current).then_some(proof.missing),
             interval_seconds: interval.map(|interval| interval.as_secs_f64()),
             verified_events: proof.events,
-            unpublished_events: proof.unpublished_events,
+            unpublished_events: self
+                .dead_letters
+                .still_unpublished(proof.unpublished_events),
             verified_from_timestamp_seconds: proof.from_ms.map(timestamp),
             verified_through_timestamp_seconds: proof.through_ms.map(timestamp),
             missing_ids: proof.missing_ids.iter().take(LISTED_IDS).cloned().collect(),
@@ -350,6 +364,23 @@ impl Series<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replay_ends_the_count_of_its_own_event_only() {
+        for (counted, replayed, unpublished, expected) in [
+            (1, 0, 1, 1),
+            (1, 1, 0, 0),
+            (1, 1, 1, 1),
+            (3, 1, 0, 2),
+            (0, 0, 1, 0),
+        ] {
+            let outcomes = DeadLetterOutcomes {
+                replayed,
+                unpublished,
+            };
+            assert_eq!(outcomes.still_unpublished(counted), expected);
+        }
+    }
 
     #[test]
     fn zero_missing_events_is_reported_only_while_it_is_current() {

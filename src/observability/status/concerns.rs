@@ -172,10 +172,9 @@ impl Concern {
                 "Restart the connector once it has caught up",
                 &["restart"],
             )),
-            ConcernKind::UnintendedTombstone => problem.step(Step::walpost(
-                "A restart of the connector clears this",
-                &["restart"],
-            )),
+            ConcernKind::UnintendedTombstone => problem.step(
+                Step::walpost("A restart of the connector clears this", &["restart"]).manual(),
+            ),
             _ => problem,
         }
     }

@@ -25,7 +25,6 @@ use super::sink::SinkStatus;
 use super::source::SourceStatus;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Class;
-use crate::common::lasting_losses::LastingLoss;
 use crate::common::log::{CodedMessage, LogCode};
 use crate::common::redact::redact;
 use crate::observability::clock::{Now, seconds};
@@ -252,7 +251,7 @@ impl ConnectorStatus {
                 seconds_ago: now.since(last.at).as_secs_f64(),
                 code: board.last_message().map(|it| it.code),
             }),
-            skipped_events: reporter.lasting_losses.count(&LastingLoss::SkippedEvents),
+            skipped_events: board.losses.skipped_events,
             recent,
             history: HistoryStatus::new(reporter.about.direction, &board, now),
             servers: board.servers.clone(),
@@ -354,7 +353,7 @@ impl DeadLetterStatus {
             pending_error_code: board.dead_letter_count.error_code,
             counting: reporter.about.dead_letters.is_some()
                 && board.dead_letter_count.is_outdated(now),
-            lost: reporter.lasting_losses.count(&LastingLoss::LostDeadLetters),
+            lost: board.losses.lost_dead_letters,
             replay_may_reorder: board.dead_letter_count.replay_may_reorder,
         }
     }

@@ -1,14 +1,42 @@
 //! How the status words the possible losses that no later check would find again.
 
-use std::time::{Duration, Instant};
-
 use super::concerns::{Concern, ConcernKind};
 use super::proof::PossibleLossReport;
+use crate::common::diagnostic::Diagnostic;
 use crate::common::lasting_losses::{Incident, LastingLoss, LossEntry, UnprovenReason};
-use crate::common::record::wall_clock_ms;
+use crate::common::log::warn;
+
+/// What the status shows of a connector's lasting losses, apart from its `loss_causes`.
+#[derive(Debug, Default)]
+pub(in crate::observability) struct ListedLosses {
+    pub(in crate::observability) skipped_events: u64,
+    pub(in crate::observability) lost_dead_letters: u64,
+    pub(in crate::observability) concerns: Vec<Concern>,
+}
+
+impl ListedLosses {
+    pub(in crate::observability) fn of(entries: &[LossEntry]) -> Self {
+        let mut listed = Self::default();
+        for entry in entries {
+            match &entry.loss {
+                LastingLoss::SkippedEvents => listed.skipped_events = entry.count,
+                LastingLoss::LostDeadLetters => listed.lost_dead_letters = entry.count,
+                loss => listed.concerns.extend(concern(loss)),
+            }
+        }
+        listed
+    }
+}
+
+pub(crate) fn warn_of_loss(loss: &LastingLoss) {
+    if let Some(concern) = concern(loss) {
+        let cause = Diagnostic::new(concern.cause);
+        warn!(concern.kind.code(), message = cause.as_field());
+    }
+}
 
 /// The warning of a loss that the status lists under `concerns`.
-pub(in crate::observability) fn concern(loss: &LastingLoss) -> Option<Concern> {
+fn concern(loss: &LastingLoss) -> Option<Concern> {
     let (kind, cause) = match loss {
         LastingLoss::DeletedBeforePublication { table } => (
             ConcernKind::DeletedBeforePublication,
@@ -31,7 +59,7 @@ pub(in crate::observability) fn concern(loss: &LastingLoss) -> Option<Concern> {
                 .to_owned(),
         ),
         LastingLoss::Unproven { .. }
-        | LastingLoss::Unknown
+        | LastingLoss::Unknown(_)
         | LastingLoss::SkippedEvents
         | LastingLoss::LostDeadLetters => return None,
     };
@@ -39,33 +67,22 @@ pub(in crate::observability) fn concern(loss: &LastingLoss) -> Option<Concern> {
 }
 
 /// The report of a loss that the status lists under `loss_causes`.
-pub(super) fn report(entry: &LossEntry) -> Option<PossibleLossReport> {
-    let (message, why_not) = match &entry.loss {
+pub(in crate::observability) fn report(entry: &LossEntry) -> Option<PossibleLossReport> {
+    match &entry.loss {
         LastingLoss::Unproven {
             incident, reason, ..
-        } => (describe_incident(incident), explain(reason)),
-        LastingLoss::Unknown => (
-            "the stored offset has a warning that events may be missing".to_owned(),
-            "this release cannot read its cause".to_owned(),
-        ),
+        } => Some(PossibleLossReport {
+            is_clearable: false,
+            why_not: Some(explain(reason)),
+            ..PossibleLossReport::stored(&describe_incident(incident), entry.since_ms)
+        }),
+        LastingLoss::Unknown(_) => Some(PossibleLossReport::unknown(entry.since_ms)),
         LastingLoss::DeletedBeforePublication { .. }
         | LastingLoss::UnknownTable { .. }
         | LastingLoss::LostOffset
         | LastingLoss::SkippedEvents
-        | LastingLoss::LostDeadLetters => return None,
-    };
-    let age_ms = u64::try_from(wall_clock_ms().saturating_sub(entry.since_ms)).unwrap_or(0);
-    let now = Instant::now();
-    Some(PossibleLossReport {
-        message: message.into(),
-        noticed: now
-            .checked_sub(Duration::from_millis(age_ms))
-            .unwrap_or(now),
-        is_current: false,
-        is_clearable: false,
-        why_not: Some(why_not),
-        existing_rows: false,
-    })
+        | LastingLoss::LostDeadLetters => None,
+    }
 }
 
 pub(crate) fn describe_incident(incident: &Incident) -> String {

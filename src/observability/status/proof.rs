@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::common::diagnostic::Diagnostic;
+use crate::common::record::wall_clock_ms;
 use crate::common::redact::redact;
 use crate::observability::clock::{Now, seconds};
 
@@ -56,8 +57,36 @@ pub(crate) struct PossibleLossReport {
     pub(crate) is_clearable: bool,
     /// Why no comparison with Kafka has cleared this possible loss.
     pub(crate) why_not: Option<String>,
-    /// Whether the cause concerns the rows from before the stream began.
+    /// Whether the cause concerns the rows from before the stream began. If it is not clearable, Kafka has
+    /// those that still exist.
     pub(crate) existing_rows: bool,
+}
+
+impl PossibleLossReport {
+    /// A possible loss that the offset has had since the Unix time `since_ms`, and that a comparison can clear.
+    pub(crate) fn stored(cause: &str, since_ms: i64) -> Self {
+        let age_ms = u64::try_from(wall_clock_ms().saturating_sub(since_ms)).unwrap_or(0);
+        let now = Instant::now();
+        Self {
+            message: cause.into(),
+            noticed: now
+                .checked_sub(Duration::from_millis(age_ms))
+                .unwrap_or(now),
+            is_current: false,
+            is_clearable: true,
+            why_not: None,
+            existing_rows: false,
+        }
+    }
+
+    pub(crate) fn unknown(since_ms: i64) -> Self {
+        let cause = "the stored offset has a warning that events may be missing";
+        Self {
+            is_clearable: false,
+            why_not: Some("this release cannot read its cause".to_owned()),
+            ..Self::stored(cause, since_ms)
+        }
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use super::concerns::{ConcernKind, Concerns};
 use super::delivery_progress::DeliveryProgress;
 use crate::common::diagnostic::Diagnostic;
-use crate::common::lasting_losses::LastingLosses;
 use crate::common::log::{CodedMessage, OngoingError};
 use crate::common::lsn::Lsn;
 use crate::observability::clock::{Now, StallTimer, micros, seconds};
@@ -115,7 +114,6 @@ pub(in crate::observability) struct SourceBoard {
     /// The topic that must become available before a source can send its next record.
     pub(in crate::observability) awaited_topic: Option<String>,
     pub(in crate::observability) concerns: Concerns,
-    pub(in crate::observability) lasting_losses: LastingLosses,
     troubles: BTreeMap<Trouble, OngoingError>,
     /// Whether a record has waited unusually long for a schema id from the registry.
     pub(in crate::observability) waits_for_registry: bool,
@@ -144,7 +142,6 @@ impl SourceBoard {
             snapshot: None,
             awaited_topic: None,
             concerns: Concerns::default(),
-            lasting_losses: LastingLosses::default(),
             troubles: BTreeMap::new(),
             waits_for_registry: false,
             standby_wait: None,

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::{decode_mode, names, position};
-use crate::common::lasting_losses::LossEntry;
-use crate::common::record::wall_clock_ms;
+use crate::common::lasting_losses::{LastingLoss, LossEntry};
 use crate::offset::draft::Draft;
 use crate::offset::lineage::StartStamp;
 use crate::offset::{
-    Metadata, Partial, PublicationNames, SnapshotMembers, StoredLosses, TableWait,
+    Horizon, Metadata, Partial, PublicationNames, SnapshotMembers, StoredLosses, TableWait,
 };
 
 pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
@@ -48,12 +47,8 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
         source_time_us: number(names::SOURCE_TIME_US).filter(|time_us| *time_us > 0),
         possible_losses: members
             .get(names::POSSIBLE_LOSSES)
-            .map(decode_possible_losses),
-        lasting_losses: members
-            .get(names::LASTING_LOSSES)
-            .map_or_else(Vec::new, |member| {
-                LossEntry::decode_all(member.as_str().unwrap_or_default())
-            }),
+            .map(StoredLosses::decode),
+        lasting_losses: decode_lasting_losses(members),
         horizon: text(names::HORIZON).map(str::to_owned),
         stopped_behind: text(names::STOPPED_BEHIND).and_then(decode_poison_position),
         table_wait: decode_table_wait(members),
@@ -151,14 +146,21 @@ fn add_stamp(members: &mut Map<String, Value>, stamp: StartStamp) {
     }
 }
 
-/// An invalid mark counts as skipped changes, so that it still warns.
-fn decode_possible_losses(member: &Value) -> StoredLosses {
-    let mark = serde_json::from_str(member.as_str().unwrap_or_default());
-    mark.unwrap_or_else(|_| StoredLosses {
-        since_ms: wall_clock_ms(),
-        has_gap: true,
-        ..StoredLosses::default()
-    })
+fn decode_lasting_losses(members: &Map<String, Value>) -> Vec<LossEntry> {
+    let mut entries = match members.get(names::LASTING_LOSSES) {
+        Some(Value::String(text)) => LossEntry::decode_all(text),
+        Some(other) => LossEntry::decode_all(&other.to_string()),
+        None => Vec::new(),
+    };
+    // A horizon that this release cannot read counts as empty, but its possible loss must stay.
+    if let Some(Value::String(text)) = members.get(names::HORIZON)
+        && Horizon::decode(text).is_none()
+        && let Ok(horizon) = serde_json::from_str::<Value>(text)
+        && let Some(loss) = horizon.get("open_cause")
+    {
+        entries.push(LossEntry::new(LastingLoss::Unknown(loss.clone())));
+    }
+    entries
 }
 
 fn encode_poison_position(behind: Partial) -> String {

@@ -227,6 +227,12 @@ fn an_invalid_mark_still_warns() {
 }
 
 #[test]
+fn the_possible_loss_of_an_unreadable_horizon_still_warns() {
+    let offset = decoded(json!({ names::HORIZON: r#"{"open_cause":{"kind":"later"}}"# }));
+    assert_eq!(offset.metadata.lasting_losses.len(), 1);
+}
+
+#[test]
 fn a_missing_or_invalid_time_is_unknown() {
     for value in [
         json!({ "ts_usec": 7 }),

@@ -219,7 +219,7 @@ impl IncrementalSnapshots {
         let stored = self.store.possible_losses().stored();
         if !discovery.unsent_partitions.is_empty() && !stored.is_some_and(|stored| stored.has_gap) {
             // The snapshot after the next start ends the concern, but has no deletes.
-            possible_loss::raise(&self.store, &self.telemetry, PossibleLoss::Gap);
+            possible_loss::raise(&self.store, PossibleLoss::Gap);
             self.store.write_requests().add();
         }
         self.telemetry

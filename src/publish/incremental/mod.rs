@@ -55,7 +55,7 @@ use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::config::{SnapshotRequest, SourceConnector};
 use crate::observability::Telemetry;
-use crate::offset::OffsetStore;
+use crate::offset::{Ending, OffsetStore};
 use crate::producer::Producer;
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::{record_shape, route_table};
@@ -241,7 +241,7 @@ impl IncrementalSnapshots {
                 self.calls.waiting.push((request, reply));
             }
             SnapshotInput::Call((StreamRequest::ClearPossibleLosses(id), reply)) => {
-                let receipt = possible_loss::clear(&self.store, &self.telemetry, id.as_deref());
+                let receipt = possible_loss::clear(&self.store, id.as_deref());
                 if id.is_none() {
                     self.queue.dismiss_all();
                 }
@@ -286,7 +286,7 @@ impl IncrementalSnapshots {
             if self.store.possible_losses().may_lack_existing_rows()
                 && self.queue.has_published_all(self.catalog.tables(), stored)
             {
-                possible_loss::clear_existing_rows(&self.store, &self.telemetry);
+                possible_loss::end(&self.store, Ending::AllRowsPublished);
                 self.record_load_failures();
             }
             self.report();

@@ -41,7 +41,7 @@ impl RequestOutcome {
         SnapshotReceipt {
             tables: self.tables,
             refused: refused.collect(),
-            marked: Vec::new(),
+            ..SnapshotReceipt::default()
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 use super::OutboxLosses;
-use crate::observability::Telemetry;
+use crate::common::lasting_losses::LastingLoss;
 use crate::offset::OffsetStore;
 use crate::publish::context::Context;
 use crate::publish::possible_loss;
@@ -15,7 +15,7 @@ pub(super) struct Clearances {
     /// `None` with change events, whose incremental snapshots take these requests.
     incoming: Option<mpsc::Receiver<Clearance>>,
     store: Arc<OffsetStore>,
-    telemetry: Telemetry,
+    orders_dead_letters: bool,
     causes: OutboxLosses,
     replies: Vec<PendingReply>,
 }
@@ -30,10 +30,11 @@ struct PendingReply {
 impl Clearances {
     pub(super) fn accept(context: &Context, store: &Arc<OffsetStore>) -> Self {
         let is_outbox = context.connector.change_events.is_none();
+        let letters = context.connector.errors.letters_in_use();
         Self {
             incoming: is_outbox.then(|| context.requests.accept_clearances()),
             store: Arc::clone(store),
-            telemetry: context.telemetry.clone(),
+            orders_dead_letters: letters.is_some_and(|letters| letters.by_aggregate),
             causes: context.observers.causes.clone(),
             replies: Vec::new(),
         }
@@ -48,9 +49,12 @@ impl Clearances {
             drop(reply.client.send(reply.receipt));
         }
         let (id, client) = self.incoming.as_mut()?.recv().await?;
-        let receipt = possible_loss::clear(&self.store, &self.telemetry, id.as_deref());
+        let losses = self.store.possible_losses();
+        let has_lost_letters = losses.has_lasting(|loss| *loss == LastingLoss::LostDeadLetters);
+        let mut receipt = possible_loss::clear(&self.store, id.as_deref());
         if id.is_none() {
             self.causes.dismiss();
+            receipt.needs_restart = has_lost_letters && self.orders_dead_letters;
         }
         self.replies.push(PendingReply {
             write: writes.add(),

@@ -20,7 +20,7 @@ use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::mark::{MarkQueue, Marker, MarkerOptions, Target};
 use crate::observability::Telemetry;
-use crate::offset::HorizonTracker;
+use crate::offset::{HorizonTracker, PossibleLosses};
 use crate::source::Server;
 use crate::start::{Decision, Start};
 pub(super) use events::EventObserver;
@@ -39,10 +39,19 @@ pub(crate) struct Observers {
 }
 
 impl Observers {
-    pub(super) fn new(telemetry: &Telemetry, requests: &SourceRequests) -> Self {
+    pub(super) fn new(
+        telemetry: &Telemetry,
+        losses: &PossibleLosses,
+        requests: &SourceRequests,
+    ) -> Self {
         let horizon = HorizonTracker::default();
         Self {
-            causes: OutboxLosses::new(horizon.clone(), telemetry.clone(), requests.clone()),
+            causes: OutboxLosses::new(
+                horizon.clone(),
+                telemetry.clone(),
+                losses.clone(),
+                requests.clone(),
+            ),
             horizon,
             verifier: Arc::default(),
             marker: None,

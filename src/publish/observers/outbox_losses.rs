@@ -15,7 +15,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::lasting_losses::{Incident, LastingLoss, UnprovenReason};
 use crate::common::xid::{FullXid, XidTime};
 use crate::observability::{PossibleLossReport, Telemetry, describe_incident};
-use crate::offset::{HorizonTracker, OutboxLoss, OutboxLossKind};
+use crate::offset::{HorizonTracker, OutboxLoss, OutboxLossKind, PossibleLosses};
 use crate::publish::requests::SourceRequests;
 use crate::source::{Coverage, LateTable};
 use crate::verify::outbox::{FinishedRun, STATISTICS_DELAY, TableDoubts};
@@ -37,6 +37,7 @@ pub(in crate::publish) struct OutboxLosses {
     state: Arc<Mutex<OpenCauses>>,
     horizon: HorizonTracker,
     telemetry: Telemetry,
+    losses: PossibleLosses,
     requests: SourceRequests,
 }
 
@@ -207,6 +208,7 @@ impl OutboxLosses {
     pub(in crate::publish) fn new(
         horizon: HorizonTracker,
         telemetry: Telemetry,
+        losses: PossibleLosses,
         requests: SourceRequests,
     ) -> Self {
         telemetry.loss_causes(Vec::new());
@@ -214,6 +216,7 @@ impl OutboxLosses {
             state: Arc::default(),
             horizon,
             telemetry,
+            losses,
             requests,
         }
     }
@@ -300,7 +303,7 @@ impl OutboxLosses {
         let is_open = |oid: &u32| {
             let mut causes = state.causes.iter();
             causes.any(|cause| cause.tables.contains(oid) && cause.xmax.is_none())
-                || self.telemetry.lasting_losses().any(
+                || self.losses.has_lasting(
                     |loss| matches!(loss, LastingLoss::Unproven { oids, .. } if oids.contains(oid)),
                 )
         };
@@ -341,7 +344,7 @@ impl OutboxLosses {
             .causes
             .iter()
             .any(|cause| matches!(cause.kind, OutboxLossKind::LostLog { .. }))
-            || self.telemetry.lasting_losses().any(|loss| {
+            || self.losses.has_lasting(|loss| {
                 matches!(
                     loss,
                     LastingLoss::Unproven {
@@ -389,7 +392,7 @@ impl OutboxLosses {
                 && let Some(log) = run.lost_logs.iter().find(|log| log.topic == *topic)
             {
                 if let Some(reason) = log.doubt.clone() {
-                    self.telemetry.raise_lasting_loss(cause.to_lasting(reason));
+                    self.losses.raise_lasting(&cause.to_lasting(reason));
                 }
                 return false;
             }
@@ -401,7 +404,7 @@ impl OutboxLosses {
             };
             if let Some(reason) = unproven {
                 // Also while the cause is going on, because no run after a restart would see these deletes again.
-                self.telemetry.raise_lasting_loss(cause.to_lasting(reason));
+                self.losses.raise_lasting(&cause.to_lasting(reason));
                 return !has_ended;
             }
             if !has_ended {
@@ -439,9 +442,6 @@ impl OutboxLosses {
         let mut state = self.state.lock();
         state.causes.retain(|cause| cause.ended.is_none());
         state.doubts.clear();
-        self.telemetry
-            .lasting_losses()
-            .remove(|loss| matches!(loss, LastingLoss::Unproven { .. }));
         self.horizon
             .update(|horizon| horizon.dismissed_late.clone_from(&state.recent_late));
         self.publish(&state);

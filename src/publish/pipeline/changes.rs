@@ -120,7 +120,7 @@ impl Pipeline {
             }
             RowOutcome::Enqueued => true,
             RowOutcome::Poison(failure) if self.poison.tolerates(&failure) => {
-                report_skipped(&self.sender.telemetry, &failure);
+                report_skipped(&self.sender, &failure);
                 false
             }
             RowOutcome::Poison(failure) => return Err(failure),

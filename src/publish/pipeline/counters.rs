@@ -9,6 +9,7 @@ use crate::common::log::{LogCode, error, warn};
 use crate::common::record::{FastMap, Record};
 use crate::config::{InvalidOp, SourceConnector};
 use crate::observability::{MarkCause, Telemetry, TopicCounter};
+use crate::offset::PossibleLosses;
 use crate::publish::context::Context;
 use crate::publish::tasks::publication::TableLog;
 use crate::records::{
@@ -152,10 +153,11 @@ impl DeliveryCounters {
 pub(super) struct DropReporter {
     connector: Arc<SourceConnector>,
     table_log: TableLog,
+    losses: PossibleLosses,
     /// OIDs of the unrouted tables that were reported to `table_log`.
     unrouted: HashSet<u32>,
     /// Dropped events that are not in the metrics yet, by reason.
-    dropped: Vec<(&'static str, u64)>,
+    dropped: Vec<(Dropped, u64)>,
     /// The changes that have outdated a topic, and that have not marked their tables yet.
     pub(super) causes: StreamedCauses,
     updates: u64,
@@ -169,6 +171,7 @@ impl DropReporter {
         Self {
             connector: Arc::clone(&context.connector),
             table_log: context.table_log.clone(),
+            losses: context.losses.clone(),
             unrouted: HashSet::new(),
             dropped: Vec::new(),
             causes: StreamedCauses::new(),
@@ -182,7 +185,12 @@ impl DropReporter {
     /// in each column.
     pub(super) fn report(&mut self, telemetry: &Telemetry, record_builder: &mut RecordBuilder) {
         for (reason, count) in self.dropped.drain(..) {
-            telemetry.dropped(reason, count);
+            // The other reasons concern no event, or one that the configuration asks to drop.
+            if reason == Dropped::NotRouted {
+                self.losses.add_skipped_events(label(reason), count);
+            } else {
+                telemetry.dropped(label(reason), count);
+            }
         }
         let notices = record_builder.take_notices();
         let replaced = [("value", notices.values), ("timestamp", notices.times)];
@@ -239,10 +247,9 @@ impl DropReporter {
 
     /// Counts a dropped event, and logs unrouted tables and updates of outbox rows.
     pub(super) fn dropped(&mut self, item: &Item<'_>, dropped: Dropped) {
-        let reason = label(dropped);
-        match self.dropped.iter_mut().find(|(known, _)| *known == reason) {
+        match self.dropped.iter_mut().find(|(known, _)| *known == dropped) {
             Some((_, count)) => *count += 1,
-            None => self.dropped.push((reason, 1)),
+            None => self.dropped.push((dropped, 1)),
         }
         if let (Dropped::NotRouted, Item::Change(change)) = (dropped, item)
             && self.unrouted.insert(change.relation.oid)

@@ -86,9 +86,7 @@ impl Pipeline {
                 });
             }
             Ok(Conversion::Dropped(_)) => {}
-            Err(failure) if self.poison.tolerate => {
-                report_skipped(&self.sender.telemetry, &failure)
-            }
+            Err(failure) if self.poison.tolerate => report_skipped(&self.sender, &failure),
             Err(failure) => return Err(failure),
         }
         Ok(self.held.is_some())
@@ -202,7 +200,7 @@ impl Pipeline {
         match (outcome, held.letter) {
             (Ok(()), _) => sender.count_operations(held.ops),
             (Err(failure), _) if !self.poison.tolerates(&failure) => return Err(failure),
-            (Err(failure), None) => report_skipped(&sender.telemetry, &failure),
+            (Err(failure), None) => report_skipped(sender, &failure),
             (Err(failure), Some((mut letter, raw_topic))) => {
                 letter.reason = failure.diagnostic().without_remedy();
                 self.poison.send_dead_letter(

@@ -177,7 +177,7 @@ impl Pipeline {
             poison: PoisonHandler::new(context, &learned.plan),
             hidden: HiddenColumns::new(context, Arc::clone(&store)),
             held: None,
-            sender: Sender::new(producer, context.telemetry.clone()),
+            sender: Sender::new(producer, context.telemetry.clone(), context.losses.clone()),
             slot_guard: SlotGuard::new(&context.connector),
             batch: BatchEnd::default(),
             open_transaction_events: 0,
@@ -342,11 +342,7 @@ impl Pipeline {
             }
         } else {
             self.unpublished_events += 1;
-            possible_loss::raise(
-                &self.store,
-                &self.sender.telemetry,
-                PossibleLoss::SkippedRow,
-            );
+            possible_loss::raise(&self.store, PossibleLoss::SkippedRow);
         }
         match end {
             // No offset may precede the end of a snapshot.

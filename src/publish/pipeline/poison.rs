@@ -13,7 +13,7 @@ use crate::common::log::{LogCode, error};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::{Audit, Letter};
-use crate::observability::{Awaited, Telemetry};
+use crate::observability::Awaited;
 use crate::publish::context::Context;
 use crate::publish::pipeline::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
 use crate::publish::retry::{EventRejection, RejectedEvent, RetryPlan};
@@ -89,10 +89,8 @@ impl PoisonHandler {
         match why {
             // Already logged and counted when Kafka rejected it.
             Unpublishable::RejectedByKafka(_) | Unpublishable::AggregateBlocked => {}
-            Unpublishable::Poison(poison) => report_skipped(&sender.telemetry, &poison.into()),
-            Unpublishable::RejectedByProducer(failure) => {
-                report_skipped(&sender.telemetry, &failure)
-            }
+            Unpublishable::Poison(poison) => report_skipped(sender, &poison.into()),
+            Unpublishable::RejectedByProducer(failure) => report_skipped(sender, &failure),
         }
         Ok(())
     }
@@ -206,10 +204,10 @@ fn enqueue_internal(
     sender.enqueue(topic, record, origin, Now::read())
 }
 
-pub(super) fn report_skipped(telemetry: &Telemetry, failure: &Failure) {
+pub(super) fn report_skipped(sender: &Sender, failure: &Failure) {
     // Its steps cannot bring a skipped event back.
     let why = failure.diagnostic().without_remedy();
-    telemetry.error(Class::Poison);
-    telemetry.dropped("poison", 1);
+    sender.telemetry.error(Class::Poison);
+    sender.losses.add_skipped_events("poison", 1);
     error!(LogCode::EventDropped, error = %why, "skipping an event (errors.tolerance=all)");
 }

@@ -7,6 +7,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, warn};
 use crate::common::record::{Now, Origin, Record};
 use crate::observability::{Queue, Telemetry, Trouble};
+use crate::offset::PossibleLosses;
 use crate::producer::Producer;
 use crate::publish::pipeline::counters::DeliveryCounters;
 use crate::records::Op;
@@ -21,16 +22,18 @@ pub(in crate::publish) struct Sender {
     /// The producer has failed, and its error has been returned.
     pub(super) has_failed: bool,
     pub(super) telemetry: Telemetry,
+    pub(super) losses: PossibleLosses,
     counters: DeliveryCounters,
     late: LateRecords,
 }
 
 impl Sender {
-    pub(super) fn new(producer: Producer, telemetry: Telemetry) -> Self {
+    pub(super) fn new(producer: Producer, telemetry: Telemetry, losses: PossibleLosses) -> Self {
         Self {
             producer,
             has_failed: false,
             telemetry,
+            losses,
             counters: DeliveryCounters::default(),
             late: LateRecords::default(),
         }

@@ -171,7 +171,7 @@ async fn use_existing_slot(
     let report = publication::prepare(context, ready, false).await?;
     // The plan cannot know this, because only the attempt to change the publication shows it.
     if resumes && report.created {
-        possible_loss::raise(&ready.store, &context.telemetry, PossibleLoss::Gap);
+        possible_loss::raise(&ready.store, PossibleLoss::Gap);
         let warning = Diagnostic::new(
             "changed the publication of an existing slot: rows that were written while it lacked their \
                  table are not sent",
@@ -317,11 +317,7 @@ impl PendingSnapshot {
                 .change_events
                 .iter()
                 .all(|options| options.snapshot_tables.is_empty());
-        possible_loss::on_snapshot(
-            &ready.store,
-            &context.telemetry,
-            is_complete && has_all_tables,
-        );
+        possible_loss::on_snapshot(&ready.store, is_complete && has_all_tables);
         // Stored before the slot exists, so that after a crash the slot is not mistaken for one
         // that an operator prepared.
         ready.pipeline.begin_snapshot().await?;

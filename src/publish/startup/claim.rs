@@ -135,6 +135,7 @@ impl<'c> SlotWait<'c> {
         }
         info!(slot, %holder, "waiting as standby while the slot is in use");
         self.set_standby(true);
+        self.context.losses.stand_by();
         self.context.telemetry.set_capturing(true);
         self.context.telemetry.state(State::Standby {
             holder: holder.clone(),

@@ -23,7 +23,7 @@ use super::{Prepared, slot_creation, slot_replay, snapshot};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::offset::{Horizon, SkippedRows, Witness};
+use crate::offset::{Ending, ExistingRowsLoss, Horizon, SkippedRows, Witness};
 use crate::postgres::{Session, SessionPermit};
 use crate::publish::context::{Context, Learned};
 use crate::publish::pipeline::dead_letters::ReadFrom;
@@ -49,6 +49,8 @@ pub(crate) struct Recovered {
     pub(crate) tables: Vec<TableSummary>,
     /// The offset still has a warning that Kafka may lack rows.
     pub(crate) may_lack_rows: bool,
+    /// The offset warns of skipped events that have no row.
+    pub(crate) needs_dismissal: bool,
 }
 
 /// A recovery whose snapshot is exported.
@@ -144,10 +146,11 @@ impl PendingRecovery {
         if recovery.request.force {
             // The operator accepts the loss of what the recovery cannot publish.
             context.observers.causes.dismiss();
+            possible_loss::end(&ready.store, Ending::ForcedRecovery);
         }
         if recovery.accounts_for_all_rows(&report) {
             // An interrupted recovery stores the old offset again, with its warning.
-            possible_loss::clear_existing_rows(&ready.store, &context.telemetry);
+            possible_loss::end(&ready.store, Ending::AllRowsPublished);
         }
         let may_lack_rows = ready.store.possible_losses().may_lack_existing_rows();
         let read_from = match recovery.resume {
@@ -174,6 +177,10 @@ impl PendingRecovery {
         if context.recover_once.is_some() {
             let recovered = Box::new(Recovered {
                 may_lack_rows,
+                needs_dismissal: context
+                    .losses
+                    .stored()
+                    .is_some_and(|stored| stored.has_deleted_rows_loss()),
                 ..recovery.result(report, tables)
             });
             return Ok(ControlFlow::Break(Some(recovered)));
@@ -241,19 +248,22 @@ impl Recovery {
             offset_ms: self.request.offset_ms(),
             tables,
             may_lack_rows: false,
+            needs_dismissal: false,
         }
     }
 
     /// Whether Kafka or the slot has every row of the outbox, once the missing ones are published. An
-    /// empty outbox proves nothing, because its application may delete each row at once.
+    /// empty outbox proves nothing, because its application may delete each row at once. After a move of the
+    /// offset, the warning about such rows stays anyway.
     fn accounts_for_all_rows(&self, report: &ComparisonReport) -> bool {
         let has_rows = RowState::ALL
             .into_iter()
             .any(|state| report.count(state) > 0);
-        let is_complete = has_rows && report.count(RowState::Unknown) == 0;
-        self.request.existing_rows_loss.is_some_and(|loss| {
-            is_complete && !(loss.includes_deleted_rows() && report.has_deleted_rows)
-        })
+        report.count(RowState::Unknown) == 0
+            && self
+                .request
+                .existing_rows_loss
+                .is_some_and(|loss| has_rows || loss == ExistingRowsLoss::OffsetSet)
     }
 
     fn explain(&self, failure: Failure) -> Failure {

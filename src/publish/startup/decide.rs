@@ -13,7 +13,6 @@ use crate::offset::{LoadedOffsets, OffsetStore};
 use crate::postgres::Session;
 use crate::publish::context::{Context, Learned};
 use crate::publish::incremental::upgrade_listing;
-use crate::publish::possible_loss;
 use crate::source::{Replication, Server, SlotState};
 use crate::start::{
     Decision, Gatherer, Plan, Policy, Purpose, Request, Start, StartupFacts, Step, location,
@@ -90,7 +89,7 @@ async fn load_offset(
     if stored.is_some() {
         learned.has_loaded_offset = true;
     } else if learned.has_loaded_offset || learned.stored.is_some() {
-        possible_loss::raise_lost_offset(&context.telemetry);
+        context.losses.raise_lost_offset();
     }
     context.telemetry.awaits(Awaited::Postgres);
     Ok(replication)
@@ -117,16 +116,12 @@ fn continue_from(context: &Context, store: &mut OffsetStore, facts: &StartupFact
         context.ownership.clone(),
         &connector.publication.name,
         horizon,
-        context.telemetry.lasting_losses(),
+        &context.losses,
     );
     store
         .wal_evidence()
         .reset(wal_evidence_to_keep(facts, connector));
     upgrade_listing(store, &context.ownership);
-    if !facts.is_slot_active() {
-        // The status shows the stored losses also if a probe fails.
-        possible_loss::report(store, &context.telemetry);
-    }
 }
 
 /// Plans the start. Fails if the plan is to stop.

@@ -201,10 +201,10 @@ async fn look_up_names(
 fn record_plan(context: &Context, store: &OffsetStore, facts: &StartupFacts, plan: &Plan) {
     facts.owner_warnings.iter().for_each(OwnerWarning::log);
     if plan.raises_gap_loss {
-        possible_loss::raise(store, &context.telemetry, PossibleLoss::Gap);
+        possible_loss::raise(store, PossibleLoss::Gap);
     }
     if let Some(loss) = plan.existing_rows_loss {
-        possible_loss::raise_existing_rows(store, &context.telemetry, loss);
+        possible_loss::raise_existing_rows(store, loss);
     }
     if facts.stored_existing_rows_loss() == Some(ExistingRowsLoss::UnknownRules) {
         // A repair reads the checksum of this start's rules from the offset, also if the database is idle.

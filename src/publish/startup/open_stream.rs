@@ -134,7 +134,7 @@ async fn replicate(
         replication.start(options).await?
     };
     source.set_routing(context.connector.clone(), route_table);
-    source.report_to(context.telemetry.clone());
+    source.report_to(context.losses.clone());
     Ok(source)
 }
 

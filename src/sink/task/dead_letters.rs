@@ -163,7 +163,7 @@ impl Task {
                 LogCode::EventDropped,
                 "{event}: {reason}; skipped (errors.tolerance=all)"
             );
-            telemetry.dropped("poison", 1);
+            telemetry.sink_skipped_event();
             return Ok(None);
         }
         Ok(self.write_letters(&[event])?.pop().flatten())

@@ -488,9 +488,9 @@ impl Source {
         if self.relations.ours(relation)?.is_none() {
             self.foreign_changes += 1;
             if let Some(loss) = self.relations.take_doubt(relation)
-                && let Some(telemetry) = &self.telemetry
+                && let Some(losses) = &self.losses
             {
-                telemetry.raise_lasting_loss(loss);
+                losses.raise_lasting(&loss);
             }
             return Ok(Handled::Nothing);
         }

@@ -40,8 +40,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{Database, SourceConnector};
-use crate::observability::Telemetry;
-use crate::offset::{CommitStamp, SeenCommits, Stored};
+use crate::offset::{CommitStamp, PossibleLosses, SeenCommits, Stored};
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
 use crate::postgres::{Connection, ReadHints};
@@ -77,7 +76,7 @@ pub(crate) struct Source {
     premature: HashMap<u32, Relation>,
     foreign: Foreign,
     /// See [`Source::report_to`].
-    telemetry: Option<Telemetry>,
+    losses: Option<PossibleLosses>,
     /// Changes of other tables since [`Source::take_foreign_changes`].
     foreign_changes: u64,
     transactions: TransactionState,
@@ -155,7 +154,7 @@ impl Source {
             facts: StreamFacts::default(),
             premature: HashMap::new(),
             foreign: options.foreign,
-            telemetry: None,
+            losses: None,
             foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
             hold: Hold::default(),
@@ -222,8 +221,8 @@ impl Source {
     }
 
     /// Asks for attention when the changes of a possible partition are skipped.
-    pub(crate) fn report_to(&mut self, telemetry: Telemetry) {
-        self.telemetry = Some(telemetry);
+    pub(crate) fn report_to(&mut self, losses: PossibleLosses) {
+        self.losses = Some(losses);
     }
 
     /// Skips the changes of these outbox tables that were committed before the given LSNs.

@@ -97,8 +97,6 @@ impl TableRules {
         rules.gap = gap;
         rules.samples = samples;
         rules.activity = comparison.router.reader.activity(table, None).await?;
-        rules.may_have_lost_rows =
-            rules.activity.has_deletes || rules.activity.replaced_by.is_some();
         rules.set_dates(checkpoints, scope);
         // Marking updates every row, also that of the last delivered event, but these rows can be told by their marker.
         rules.activity.has_updates &= table.unsent_condition.is_none();

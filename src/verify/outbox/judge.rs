@@ -26,15 +26,6 @@ pub(super) async fn compare(
     let (selections, tables): (_, Vec<_>) = tables.into_iter().unzip();
     comparison.select(selections);
     let mut report = ComparisonReport::default();
-    // With marking, only rows that are sent may be deleted.
-    report.has_deleted_rows =
-        comparison
-            .selections
-            .iter()
-            .zip(&tables)
-            .any(|(selection, rules)| {
-                selection.table.unsent_condition.is_none() && rules.may_have_lost_rows
-            });
     let (rows, absent) = loop {
         let (rows, absent) = find_absent(comparison, &tables, rules).await?;
         if !has_missed_topic(comparison, &absent, &tables).await? {

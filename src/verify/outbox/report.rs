@@ -38,8 +38,6 @@ pub(crate) struct ComparisonReport {
     pub(crate) unknown: BTreeMap<AbsenceReason, UnknownRows>,
     /// The rows that stop a recovery without `--force`, by reason.
     pub(super) needing_force: BTreeMap<AbsenceReason, DoubtfulRows>,
-    /// A compared table may have lost rows to deletes or a truncate, at any time.
-    pub(crate) has_deleted_rows: bool,
     /// For each compared table, whether any of its selected rows was found in Kafka.
     pub(super) tables_with_published: Vec<bool>,
     /// A row is missing from Kafka that background verification had not reported.

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::letters::resolved;
 use super::offsets::run_local_on_thread;
-use super::{Herder, REQUEST_TIMEOUT, Refusal};
+use super::{Herder, REQUEST_TIMEOUT, Refusal, run_detached};
 use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::{Connector, SnapshotRequest};
 use crate::observability::MarkedTable;
@@ -145,6 +145,15 @@ impl Herder {
                 _ => Refusal::Invalid("only a source has this warning".to_owned()),
             });
         };
+        if receipt.needs_restart {
+            tracing::info!(
+                connector = name,
+                "restarting to release the keys of the lost dead letters"
+            );
+            let fleet = self.fleet.clone();
+            let name = name.to_owned();
+            run_detached(async move { fleet.restart(&name).await }).await?;
+        }
         match receipt.refused.pop() {
             Some(cause) => Err(Refusal::Exists(cause)),
             None => Ok(()),

@@ -6,7 +6,7 @@ use super::words::{lasting, sentence};
 use super::{FILE_ADVICE, ObservedConnector};
 use crate::common::diagnostic::{Diagnostic, Step, StepKind};
 use crate::common::log::LogCode;
-use crate::observability::{Problem, Severity};
+use crate::observability::{ConnectorStatus, Direction, Problem, Severity};
 
 const RESTART_PROCESS: &str = "Then restart the process, which reads its files only at startup.";
 
@@ -127,6 +127,9 @@ impl ProblemNote {
                 prose.closing = Some(FILE_ADVICE.to_owned());
             }
             let mut restart = Step::walpost(instruction, &["restart"]);
+            if seen.figures.as_ref().is_ok_and(is_dismissed_by_restart) {
+                restart = restart.manual();
+            }
             restart.complete(&seen.files);
             self.steps.retain(|step| step.text != restart.text);
             let position = self.steps.iter().position(|step| step.needs_stream);
@@ -143,6 +146,12 @@ impl ProblemNote {
         self.remedy = sentences.join(" ");
         self
     }
+}
+
+/// Whether the connector has a warning of lost events that its restart ends.
+fn is_dismissed_by_restart(figures: &ConnectorStatus) -> bool {
+    figures.direction == Direction::Sink
+        && (figures.skipped_events > 0 || figures.dead_letters.lost > 0)
 }
 
 /// The name of a log code, which may be one that only a later release knows.

@@ -47,8 +47,12 @@ fn dismiss(instruction: &str) -> Step {
     Step::walpost(instruction, &["verify", "--dismiss"]).manual()
 }
 
-fn dismiss_by_restart() -> Step {
-    Step::walpost("Then clear this by restarting the connector", &["restart"]).manual()
+/// The step that ends a count of lost events. A sink does not store the count.
+fn dismiss_count(figures: &ConnectorStatus) -> Step {
+    match figures.direction {
+        Direction::Source => dismiss("Then clear this"),
+        _ => Step::walpost("Then clear this by restarting the connector", &["restart"]).manual(),
+    }
 }
 
 /// The `parts` of an error, or else its `text`.
@@ -221,11 +225,7 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
             (STAYS.to_owned(), repair_topics())
         } else {
             let advice = format!("Resend the events if needed, {RESEND}. {CAVEAT}");
-            let step = match figures.direction {
-                Direction::Source => dismiss("Then clear this"),
-                _ => dismiss_by_restart(),
-            };
-            (advice, step)
+            (advice, dismiss_count(figures))
         };
         Problem::new(
             &format!("{} skipped", many(skipped, "event")),
@@ -240,8 +240,7 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
             &format!("Resend their events, {RESEND}. {CAVEAT}"),
             LogCode::DeadLettersLost,
         )
-        // Only a restart also releases the aggregates that the records have blocked.
-        .step(dismiss_by_restart())
+        .step(dismiss_count(figures))
     });
     skipped.into_iter().chain(lost)
 }
@@ -368,6 +367,20 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
         .cause_parts
         .clone()
         .unwrap_or_else(|| cause.cause.as_str().into());
+    if cause.existing_rows && !cause.clearable {
+        let rows = match figures.state.as_str() {
+            "snapshotting" => "The snapshot publishes every row that still exists",
+            _ => "Every row that still exists is in Kafka",
+        };
+        let remedy = format!(
+            "{rows}. No comparison can find the other events, so the dismissal is the only step left."
+        );
+        let code = LogCode::ExistingRowsUnverified;
+        return Problem::new("Events of deleted rows may be missing", &remedy, code)
+            .step(dismiss("To accept their possible loss, clear this"))
+            .caused_by(Some(parts))
+            .since(Some(cause.seconds));
+    }
     if cause.existing_rows {
         let remedy = "If this stays after the repair, start once with snapshot.mode=always: that snapshot \
                       publishes every row, so consumers get duplicates. To accept the topics as they are, use \
@@ -383,7 +396,14 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
     }
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
-        let note = Problem::new(title, STAYS, LogCode::TopicsMayDiffer).step(repair_topics());
+        let note = match &cause.why_not {
+            Some(why) if !cause.clearable => {
+                let remedy = format!("A comparison with Kafka cannot clear this: {why}.");
+                Problem::new(title, &remedy, LogCode::TopicsMayDiffer)
+                    .step(dismiss("Only to accept the topics as they are, clear this"))
+            }
+            _ => Problem::new(title, STAYS, LogCode::TopicsMayDiffer).step(repair_topics()),
+        };
         return note.caused_by(Some(parts)).since(Some(cause.seconds));
     }
     let why = cause.why_not.as_deref();

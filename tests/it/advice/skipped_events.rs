@@ -1,7 +1,8 @@
-//! Events that an operator skips by setting an outbox's offset are reported until they are published.
+//! Events that an operator skips by setting an outbox's offset are reported until a dismissal.
 
 use serde_json::{Value, json};
 
+use crate::support::advice::{Step, paste};
 use crate::support::command::{Finished, run};
 use crate::support::connector::write_files;
 use crate::support::outbox::{Outbox, counts, insert};
@@ -21,6 +22,21 @@ fn set_offset(outbox: &Outbox, position: i64) -> Finished {
 
 fn is_warned(walpost: &mut Walpost) -> bool {
     walpost.get("/status").body.contains(WARNING)
+}
+
+#[track_caller]
+fn dismiss_as_only_step(walpost: &mut Walpost) {
+    let status = walpost.get("/status").json();
+    let problem = &status["verdict"]["connectors"][0]["problems"][0];
+    let advice = problem["next_step"].as_str().unwrap();
+    assert!(
+        advice.contains("Every row that still exists is in Kafka"),
+        "{status}"
+    );
+    let steps = Step::listed_in(problem);
+    assert!(steps.len() == 1 && steps[0].is_manual, "{problem}");
+    paste(&steps[0].text, walpost.port()).expect(0);
+    assert!(!is_warned(walpost));
 }
 
 fn send(walpost: &mut Walpost, method: &str, path: &str, body: &str) {
@@ -67,7 +83,7 @@ fn the_advised_recovery_publishes_a_skipped_transaction_and_leaves_the_rest_to_t
 
         let mut walpost = outbox.start();
         outbox.catch_up();
-        assert!(!is_warned(&mut walpost));
+        dismiss_as_only_step(&mut walpost);
         walpost.stop();
         outbox.assert_exactly([1, 2, 3, 5]);
     }
@@ -143,7 +159,7 @@ fn the_warning_outlasts_restarts_until_a_recovery_has_compared_all_rows() {
         "published 2, missing 1"
     );
     let mut walpost = outbox.start();
-    assert!(!is_warned(&mut walpost));
+    dismiss_as_only_step(&mut walpost);
     walpost.stop();
     outbox.assert_exactly(1..=3);
 }
@@ -154,14 +170,15 @@ fn only_a_dismissal_clears_the_warning_if_the_skipped_rows_are_gone() {
     outbox.deliver(1..=1);
     outbox.lose(2..=3);
     outbox.scene.sql("delete from outbox where version < 3");
-    wait::until("the deletes are counted", wait::SOON, || {
-        let deletes = "select n_tup_del from pg_stat_user_tables where relname = 'outbox'";
-        outbox.scene.number(deletes) == Some(2)
-    });
     outbox
         .run(&["recover"])
         .expect(0)
-        .says(&["will still warn", "verify --all --repair"]);
+        .says(&["still exists", "verify --dismiss"]);
+    let always = outbox.connector.clone().set("snapshot.mode", "always");
+    let mut walpost = Walpost::start(&outbox.worker, &[&always]).allowing_any_warning();
+    walpost.wait_streaming();
+    assert!(is_warned(&mut walpost));
+    walpost.stop();
     let mut walpost = outbox.start();
     let mut shell = Shell::default();
     let files = write_files(&outbox.worker, &[&outbox.connector]).join(" ");

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::queue::{dlq, listed, poison, start_with, tolerant, topic};
 use crate::sink::{self, Writer, expect_effects};
+use crate::support::advice::{Step, paste};
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::numbers;
 use crate::support::kafka::Options;
@@ -130,9 +131,8 @@ fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
     assert_eq!(status(&mut walpost)["lost"], 4);
     let restart = path(&mut walpost).replace("dead-letters", "restart");
     http::send(walpost.port(), "POST", &restart, &[], "").unwrap();
-    wait::until("a request to restart resets it", wait::SOON, || {
-        status(&mut walpost)["lost"] == 0
-    });
+    walpost.wait_streaming();
+    assert_eq!(status(&mut walpost)["lost"], 4);
     walpost.stop();
 }
 
@@ -148,6 +148,16 @@ fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
     scene.kafka.ensure_topic(&name, 1);
     walpost.wait_complaint(&["2 pending dead-letter records are lost"]);
     wait_pending(&mut walpost, 0);
+    let verdict = walpost.get("/status").json()["verdict"].take();
+    let step = Step::listed_in(&verdict["connectors"][0]["problems"][0]).remove(0);
+    assert!(
+        step.is_manual && step.text.contains("--dismiss"),
+        "{verdict}"
+    );
+    paste(&step.text, walpost.port()).expect(0);
+    assert_eq!(status(&mut walpost)["lost"], 0);
+    scene.event("a", 3);
+    assert_eq!(numbers(scene.tail("order").exactly(1)), [3]);
     walpost.stop();
     scene.kafka.delete_topic(&name);
     let mut walpost = walpost.again().allowing(&name);

@@ -14,7 +14,6 @@ const ODD_ID: &str = "<b>2</b>";
 /// A connector that has delivered the event `1`, and lost the next two.
 fn with_lost_events() -> (Outbox, Walpost) {
     let mut scene = Scene::new("missing");
-    // A rewritten table cannot be told from a truncated one, so no repair would clear the warning of skipped events.
     scene.sql("alter table outbox drop id, add id text, add created_at timestamptz default now()");
     let mut outbox = Outbox {
         worker: scene.worker(),
@@ -41,6 +40,14 @@ fn insert(outbox: &mut Outbox, id: &str) {
         "insert into outbox (id, aggregatetype, aggregateid, payload)
          values ('{id}', 'order', 'planted-key', '1')"
     ));
+}
+
+/// No repair ends the warning that the skipped events may include some without a row.
+fn dismiss(outbox: &Outbox, walpost: &mut Walpost) {
+    let url = format!("127.0.0.1:{}", walpost.port());
+    outbox
+        .run(&["verify", "--dismiss", "--url", &url])
+        .expect(0);
 }
 
 #[track_caller]
@@ -93,6 +100,8 @@ fn the_rest_api_lists_missing_events_and_repairs_them_once_for_those_who_may() {
     assert_eq!(send(&mut walpost, "POST", &repair, "").status, 409);
     outbox.scene.sql("commit");
     walpost.wait_log("repair: 2 missing events were published");
+    status_with(&url, "the only step left").expect(3);
+    dismiss(&outbox, &mut walpost);
     status_with(&url, "UTC (3 events)").expect(0);
     let again: Value = wait::value("a repair ends in time", SOON, || {
         let answer = send(&mut walpost, "POST", &repair, "");
@@ -156,6 +165,11 @@ fn the_page_lists_missing_events_and_repairs_them() {
     browser.wait_text("#ask-effect", "resend: true", SOON);
     inspect(&browser, "confirm-repair");
     press(&browser, "Repair");
+    status_with(
+        &format!("127.0.0.1:{}", walpost.port()),
+        "the only step left",
+    );
+    dismiss(&outbox, &mut walpost);
     browser.wait_text("#verdict", "All is well", SOON);
     assert_eq!(browser.text("#missing-events"), "");
     expect_repaired_once(&outbox);

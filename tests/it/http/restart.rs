@@ -115,6 +115,20 @@ fn a_sink_is_not_reported_as_streaming_before_it_has_met_its_poison_record_again
 }
 
 #[test]
+fn the_restart_of_a_sink_says_what_it_has_dismissed() {
+    let mut scene = sink::scene("restart");
+    let writer = Writer::new(&scene, 1);
+    let view = sink::sink(&scene, EFFECT).set("errors.tolerance", "all");
+    let mut walpost = Walpost::start(&scene.worker(), &[&view]).allowing_any_warning();
+    writer.send("first", "L", 0, "not JSON");
+    writer.events(1, 3);
+    expect_effects(&mut scene, 3);
+    restart(&mut walpost, &view.name)
+        .expect(0)
+        .says(&["has dismissed: 1 event skipped"]);
+}
+
+#[test]
 fn a_connector_of_a_cluster_is_restarted_by_its_name() {
     let scene = Scene::new("restart");
     let mut walpost = Walpost::start(&distributed(&scene), &[]);

@@ -62,6 +62,10 @@ fn a_skipped_event_or_a_pause_is_not_well_until_an_operator_acts() {
     scene.event("k", 1);
     scene.tail("order").at_least(1);
     act("POST", "restart");
+    status_with(&url, &format!("{name}  streaming"))
+        .expect(3)
+        .says(&["1 event skipped"]);
+    act("POST", "drift/clear");
     status_with(&url, "All is well").expect(0);
     act("PUT", "pause");
     status_with(&url, &format!("{name} is paused"))

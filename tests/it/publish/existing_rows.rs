@@ -83,8 +83,8 @@ fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
     assert!(has_doubt(&mut walpost));
     let path = "/connectors/renamed/missing-events/repair";
     http::send(walpost.port(), "POST", path, &[], "").unwrap();
-    wait::until("the worker's repair has cleared it", wait::SOON, || {
-        !has_doubt(&mut walpost)
+    wait::until("only the dismissal is left", wait::SOON, || {
+        connector(&mut walpost)["loss_causes"][0]["clearable"] == false
     });
 }
 

@@ -7,8 +7,7 @@ use crate::common::log::{CodedMessage, LogCode};
 use crate::observability::clock::Now;
 use crate::observability::reports::{Awaited, Direction, State, Trouble};
 use crate::observability::status::board::Board;
-use crate::observability::status::concerns::ConcernKind;
-use crate::observability::status::lasting;
+use crate::observability::status::concerns::{Concern, ConcernKind};
 use crate::observability::status::remedies::{
     self, ATTEMPT_REMEDY, KAFKA_REMEDY, OFFSETS_REMEDY, POSTGRES_REMEDY,
 };
@@ -180,12 +179,7 @@ fn starting(reporter: &Reporter, board: &Board, now: Now) -> Problem {
 fn concerns(board: &Board) -> Vec<Problem> {
     let state = board.current_state();
     let mut problems = board.source.concerns.listed();
-    let losses = board.source.lasting_losses.entries();
-    problems.extend(
-        losses
-            .iter()
-            .filter_map(|entry| Some(lasting::concern(&entry.loss)?.problem())),
-    );
+    problems.extend(board.losses.concerns.iter().map(Concern::problem));
     if matches!(state, State::Standby { .. }) {
         problems.retain(|problem| {
             !matches!(problem.kind, ProblemKind::Concern(kind) if kind.is_rechecked_by_stream())

@@ -28,7 +28,7 @@ use super::stored_tables::list_tables;
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
 use crate::observability::SnapshotPhase;
-use crate::offset::ExistingRowsLoss;
+use crate::offset::{Ending, ExistingRowsLoss};
 use crate::publish::possible_loss;
 use crate::publish::startup::Prepared;
 use crate::records::hides_any_column;
@@ -214,11 +214,7 @@ impl IncrementalSnapshots {
         }
         if has_new_failure {
             work.load.has_raised_loss = true;
-            possible_loss::raise_existing_rows(
-                &self.store,
-                &self.telemetry,
-                ExistingRowsLoss::IncompleteLoad,
-            );
+            possible_loss::raise_existing_rows(&self.store, ExistingRowsLoss::IncompleteLoad);
         } else {
             // A comparison or an operator has cleared the possible loss of any earlier failure.
             work.load.dismiss(&work.jobs);
@@ -243,9 +239,9 @@ impl IncrementalSnapshots {
             .store
             .possible_losses()
             .stored()
-            .and_then(|mark| mark.existing_rows);
+            .and_then(|stored| stored.existing_rows_loss());
         if self.queue.work.load.has_raised_loss && loss == Some(ExistingRowsLoss::IncompleteLoad) {
-            possible_loss::clear_existing_rows(&self.store, &self.telemetry);
+            possible_loss::end(&self.store, Ending::AllRowsPublished);
         }
         self.telemetry.snapshot_completed();
         self.report_now();

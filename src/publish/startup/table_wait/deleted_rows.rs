@@ -12,7 +12,7 @@ use tracing::debug;
 use crate::common::error::Failure;
 use crate::common::lasting_losses::LastingLoss;
 use crate::common::log::{LogCode, warn};
-use crate::observability::Telemetry;
+use crate::offset::PossibleLosses;
 use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::records::route_table;
@@ -30,14 +30,14 @@ pub(in crate::publish) async fn report(
     session: &Session,
 ) -> Result<(), Failure> {
     let connector = context.connector.clone();
-    let telemetry = context.telemetry.clone();
+    let losses = context.losses.clone();
     let catalog = Catalog::new(session);
     let mut outboxes = Vec::new();
     for table in catalog.selected_tables(&connector.tables).await? {
         let is_outbox = !is_change_table(&connector, route_table, &table.name);
         match TableWrites::read(session, &table).await? {
             TableWrites::None => {}
-            TableWrites::Removals if is_outbox => ask_for_attention(&telemetry, &table),
+            TableWrites::Removals if is_outbox => ask_for_attention(&losses, &table),
             TableWrites::Removals | TableWrites::Rows => {
                 warn!(
                     LogCode::TableUsedDuringWait,
@@ -55,7 +55,7 @@ pub(in crate::publish) async fn report(
     // The task may outlast the attempt, whose session would keep the setup lock.
     let session = Session::open(&connector.database, "statistics").await?;
     tokio::spawn(async move {
-        if let Err(failure) = watch(&session, outboxes, &telemetry).await {
+        if let Err(failure) = watch(&session, outboxes, &losses).await {
             debug!(%failure, "stopped looking for deleted rows");
         }
     });
@@ -65,14 +65,14 @@ pub(in crate::publish) async fn report(
 async fn watch(
     session: &Session,
     mut tables: Vec<Table>,
-    telemetry: &Telemetry,
+    losses: &PossibleLosses,
 ) -> Result<(), Failure> {
     let end = Instant::now() + WATCH_TIME;
     while !tables.is_empty() && Instant::now() < end {
         sleep(POLL_INTERVAL).await;
         for table in std::mem::take(&mut tables) {
             match TableWrites::read(session, &table).await? {
-                TableWrites::Removals => ask_for_attention(telemetry, &table),
+                TableWrites::Removals => ask_for_attention(losses, &table),
                 TableWrites::Rows | TableWrites::None => tables.push(table),
             }
         }
@@ -80,8 +80,8 @@ async fn watch(
     Ok(())
 }
 
-fn ask_for_attention(telemetry: &Telemetry, table: &Table) {
-    telemetry.raise_lasting_loss(LastingLoss::DeletedBeforePublication {
+fn ask_for_attention(losses: &PossibleLosses, table: &Table) {
+    losses.raise_lasting(&LastingLoss::DeletedBeforePublication {
         table: table.label(),
     });
 }

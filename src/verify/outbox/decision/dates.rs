@@ -32,8 +32,6 @@ pub(crate) struct TableRules {
     /// The table's deletes, updates and rewrites. The last two give a row a newer transaction id than its
     /// insert had.
     pub(crate) activity: TableActivity,
-    /// The statistics count deletes, or the table was truncated or rewritten.
-    pub(crate) may_have_lost_rows: bool,
     /// The stored samples of the oldest open transaction whose ids are valid on this server.
     pub(crate) samples: Vec<XminSample>,
     /// Known points of the server's history, which give a lower bound for the commit time of each later
