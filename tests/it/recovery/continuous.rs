@@ -619,3 +619,28 @@ fn a_discarded_event_is_not_counted_as_verified_in_kafka() {
         assert!(verdict.contains(text), "{verdict}");
     }
 }
+
+#[test]
+fn a_replayed_event_is_no_longer_noted_as_dead_lettered() {
+    let mut outbox = verifying()
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.replication.factor", "1");
+    let letters = outbox.scene.topic("dead");
+    outbox = outbox.set("errors.deadletterqueue.topic.name", &letters);
+    let mut walpost = outbox.start();
+    outbox.scene.sql(
+        "alter table outbox drop constraint outbox_aggregatetype_check;
+         insert into outbox (aggregatetype, aggregateid, type, payload) values ('not a topic', 'k', 'T', '{}')",
+    );
+    outbox.catch_up();
+    assert_eq!(proven(&mut walpost), "verified 1");
+    let note = "dead-lettered or dropped";
+    assert!(walpost.get("/status").body.contains(note));
+    outbox.connector = outbox
+        .connector
+        .router("route.topic.regex", "(?<routedByValue>[a-z]+).*");
+    outbox.run(&["dlq", "replay", "--all"]).expect(0);
+    wait::until("the note is gone", wait::SOON, || {
+        !walpost.get("/status").body.contains(note)
+    });
+}
