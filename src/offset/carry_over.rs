@@ -126,8 +126,8 @@ impl OffsetState {
         let at = stored.and_then(|stored| stored.position);
         self.ownership = ownership;
         self.snapshots = SnapshotLog::recalled(snapshots);
-        self.possible_losses = PossibleLosses::recalled(possible_losses);
-        self.lasting_losses.recall(lasting_losses);
+        self.possible_losses
+            .recall(self.mode, possible_losses, lasting_losses);
         self.source_time = SourceTime::recalled(source_time_us, at.map(ResumePoint::lsn));
         self.publications = publications;
     }

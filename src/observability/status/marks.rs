@@ -27,6 +27,8 @@ pub(crate) enum MarkCause {
     RowsUnsent = 14,
     KeyInvented = 16,
     ChangesUnpublished = 17,
+    /// Stands for the causes of a later release, and is not in [`MarkCause::ALL`].
+    Unknown = 63,
 }
 
 /// The way in which a topic may differ from its table, which determines what clears the table's
@@ -39,6 +41,8 @@ pub(crate) enum MarkKind {
     /// After a change of the table's key, a consumer may have applied the tombstone of an old key
     /// to a live row. Comparing the topic with the table cannot detect that.
     DeletedRows,
+    /// Only a dismissal ends it.
+    Unknown,
 }
 
 impl MarkCause {
@@ -80,6 +84,7 @@ impl MarkCause {
             | Self::OrphansFound => MarkKind::LeftoverRows,
             Self::KeyChanged => MarkKind::OldKeys,
             Self::OldKeysDeleted | Self::SecondSnapshotDue => MarkKind::DeletedRows,
+            Self::Unknown => MarkKind::Unknown,
         }
     }
 
@@ -105,6 +110,7 @@ impl MarkCause {
                 "it has returned to the publication, to the lists or to an earlier topic"
             }
             Self::OrphansFound => "a comparison has found orphaned keys",
+            Self::Unknown => "the stored offset has a cause that this release cannot read",
             Self::KeyChanged => "its key has changed",
             Self::OldKeysDeleted => "the deletion of its old keys awaits a whole snapshot",
             Self::SecondSnapshotDue => {

@@ -54,7 +54,7 @@ pub(super) fn log_finding(table: &str, finding: &Finding) {
             ),
             "Publish the current values",
         ),
-        MarkKind::LeftoverRows => (
+        MarkKind::LeftoverRows | MarkKind::Unknown => (
             LogCode::RowsChangedWithoutEvents,
             Diagnostic::new(format!("{what}, so Kafka may keep rows that the table lacks")),
             "Delete those rows from Kafka",

@@ -6,7 +6,7 @@ use crate::common::diagnostic::Step;
 use crate::common::log::LogCode;
 use crate::config::table_expression;
 use crate::observability::{
-    ComparisonVerdict, LastComparison, MarkKind, MarkedTable, Problem, RepairObstacle,
+    ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkedTable, Problem, RepairObstacle,
 };
 
 /// The maximum number of differing tables that a status message names. Further tables are only
@@ -31,6 +31,9 @@ const EXTEND_IDENTITY: &str = "First put the key's columns into the replica iden
 /// Returns the problems for the tables that may differ from their topics. Tables that cannot be
 /// repaired yet are reported separately, so that the repair command works for the others.
 pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
+    let (unknown, marked): (Vec<_>, Vec<_>) = marked
+        .iter()
+        .partition(|table| table.causes == [MarkCause::Unknown]);
     let mut notes = Vec::new();
     for obstacle in [
         Some(RepairObstacle::LostRule),
@@ -38,7 +41,7 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
         Some(RepairObstacle::NoKey),
         None,
     ] {
-        let tables = Vec::from_iter(marked.iter().filter(|it| it.no_repair == obstacle));
+        let tables = Vec::from_iter(marked.iter().copied().filter(|it| it.no_repair == obstacle));
         let remedy = match obstacle {
             Some(RepairObstacle::LostRule) => HIDE_AGAIN.to_owned(),
             Some(RepairObstacle::KeyOutsideIdentity) => EXTEND_IDENTITY.to_owned(),
@@ -53,6 +56,13 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
             Some(_) => note,
             None => note.step(repair_step(&tables)),
         });
+    }
+    if let Some(note) = note(
+        &unknown,
+        "Run the release that has stored this, and follow its status.",
+    ) {
+        let instruction = "Only to accept the topics as they are, clear this";
+        notes.push(note.step(Step::walpost(instruction, &["verify", "--dismiss"]).manual()));
     }
     notes
 }

@@ -84,7 +84,7 @@ impl KnownTables {
             moved: self
                 .moved
                 .iter()
-                .map(|(table, causes)| (table.clone(), encode_causes(causes)))
+                .map(|(table, causes)| (table.clone(), encode_causes(causes, 0)))
                 .collect(),
         };
         serde_json::to_string(&encoded).ok().map(Arc::from)

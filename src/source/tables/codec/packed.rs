@@ -80,7 +80,7 @@ impl Migrations {
         writer.size(marks.len());
         for (oid, mark) in &marks {
             writer.oid(*oid);
-            writer.number(encode_causes(&mark.causes));
+            writer.number(encode_causes(&mark.causes, mark.unknown_bits));
             writer.lsn(mark.lsn);
             let flags = u8::from(mark.has_snapshot_begun) + 2 * u8::from(mark.was_snapshot_queued);
             writer.number(if mark.is_progress_deferred { 0 } else { flags });
@@ -194,15 +194,25 @@ fn unpack_destinations(packed: &str, state: &mut KnownTables) -> Option<()> {
     Some(())
 }
 
-pub(super) fn encode_causes(causes: &BTreeSet<MarkCause>) -> u64 {
-    causes.iter().copied().map(bit).sum()
+/// `unknown_bits` are those that [`MarkCause::Unknown`] was read from, or 0 if a move has not kept them.
+pub(super) fn encode_causes(causes: &BTreeSet<MarkCause>, unknown_bits: u64) -> u64 {
+    let bits = causes.iter().map(|cause| match cause {
+        MarkCause::Unknown if unknown_bits != 0 => unknown_bits,
+        _ => bit(*cause),
+    });
+    bits.sum()
 }
 
 pub(super) fn decode_causes(bits: u64) -> BTreeSet<MarkCause> {
     MarkCause::ALL
         .into_iter()
         .filter(|cause| bits & bit(*cause) != 0)
+        .chain((unknown_bits(bits) != 0).then_some(MarkCause::Unknown))
         .collect()
+}
+
+fn unknown_bits(bits: u64) -> u64 {
+    bits & !MarkCause::ALL.into_iter().map(bit).sum::<u64>()
 }
 
 fn bit(cause: MarkCause) -> u64 {
@@ -394,6 +404,7 @@ impl Reader {
         let flags: u8 = self.number()?;
         let mark = Mark {
             causes: decode_causes(bits),
+            unknown_bits: unknown_bits(bits),
             lsn,
             has_snapshot_begun: flags & 1 != 0,
             was_snapshot_queued: flags & 2 != 0,

@@ -221,3 +221,18 @@ fn the_member_of_destinations_has_its_released_value() {
         assert_eq!(KnownTables::decode(&stored.to_string()), None);
     }
 }
+
+#[test]
+fn a_cause_of_a_later_release_is_stored_again_until_a_dismissal() {
+    let mut known = KnownTables::new(ListingScope::default());
+    known.raise(OID, MarkCause::Unknown, 0);
+    known.add_mark(OID).unknown_bits = 1 << 40;
+    let text = known.encode().unwrap();
+    let mut known = KnownTables::decode(&text).unwrap();
+    known.begin_snapshot(OID);
+    known.complete_snapshot(OID);
+    assert_eq!(known.add_mark(OID).unknown_bits, 1 << 40);
+    assert_eq!(known.marked()[&OID].causes, [MarkCause::Unknown]);
+    known.dismiss(|_| true);
+    assert!(known.marked().is_empty());
+}

@@ -43,6 +43,8 @@ pub(crate) struct Unprobed {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Mark {
     pub(crate) causes: BTreeSet<MarkCause>,
+    /// The stored bits that [`MarkCause::Unknown`] stands for.
+    pub(crate) unknown_bits: u64,
     /// The LSN of the latest event that has made the topic outdated and that the catalog does not show, such as a
     /// `TRUNCATE`; 0 without such an event.
     pub(crate) lsn: u64,

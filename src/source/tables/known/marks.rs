@@ -284,7 +284,8 @@ fn may_leave_out_rows(cause: MarkCause) -> bool {
         | MarkCause::KeyChanged
         | MarkCause::OldKeysDeleted
         | MarkCause::SecondSnapshotDue
-        | MarkCause::KeyInvented => false,
+        | MarkCause::KeyInvented
+        | MarkCause::Unknown => false,
     }
 }
 

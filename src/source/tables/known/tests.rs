@@ -77,7 +77,7 @@ fn each_cause_ends_only_by_its_proof_or_by_a_dismissal() {
         &[Restart],
         &[Dismissal],
     ];
-    for cause in MarkCause::ALL {
+    for cause in MarkCause::ALL.into_iter().chain([MarkCause::Unknown]) {
         let row = match cause {
             MarkCause::ColumnAdded
             | MarkCause::ColumnRenamed
@@ -97,6 +97,7 @@ fn each_cause_ends_only_by_its_proof_or_by_a_dismissal() {
             MarkCause::OldKeysDeleted | MarkCause::SecondSnapshotDue => {
                 "stays stays stays ends ends stays ends"
             }
+            MarkCause::Unknown => "stays stays stays stays stays stays ends",
         };
         let results = columns.map(|actions| match causes_after(cause, actions)[..] {
             [] => "ends",

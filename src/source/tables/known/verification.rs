@@ -53,7 +53,7 @@ impl TableResult {
             MarkKind::StaleValues => self.stale_values,
             MarkKind::LeftoverRows => self.leftover_rows,
             MarkKind::OldKeys => self.old_keys,
-            MarkKind::DeletedRows => Evidence::Unknown,
+            MarkKind::DeletedRows | MarkKind::Unknown => Evidence::Unknown,
         }
     }
 }
