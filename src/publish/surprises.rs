@@ -73,7 +73,7 @@ pub(crate) async fn find_surprises(
             .filter(|it| it.partitioned && it.identity == 'f')
             .map(|it| it.oid),
     );
-    let mut found = BTreeMap::<(Surprise, Option<&str>), Vec<String>>::new();
+    let mut found = BTreeMap::<(Surprise, Option<IdentityConflict>), Vec<String>>::new();
     for table in tables {
         let filter = &connector.tables;
         let senders = change_senders(connector, table, publication);
