@@ -76,7 +76,7 @@ fn a_supplied_offset_keeps_its_members_unless_they_mislead() {
     for (database, at, expected) in [
         ("shop", 100, ""),
         ("shop", 101, "lsn source_time_us drift"),
-        ("other", 100, "wal changes_database"),
+        ("other", 100, "wal changes_database snapshot_tables"),
     ] {
         let mut supplied = members();
         supplied["lsn"] = at.into();

@@ -13,7 +13,7 @@ const OTHER_PROGRAMS: [&str; 6] = [
     "psql ",
     "patronictl ",
     // It joins the options of patronictl.
-    " --pg ",
+    "--pg",
     "kafka-consumer-groups ",
     "Cloud SQL Auth Proxy",
     // The server's options in a connection string.

@@ -143,9 +143,10 @@ fn without_a_schema_a_record_has_every_value() {
         assert_eq!(source.outcome(r#" {"a": 1.50}"#), whole(r#"{"a":1.5}"#));
         assert_eq!(source.outcome("{} x"), whole(r#""{} x""#));
     }
-    let text = Source::new(&[ENVELOPE]).value(UNINFERABLE).unwrap();
-    let members = "{roles=[],nickname=null,amount=1.000000000000000001,prices=[10, 9.99]}";
-    assert!(text.contains(members), "{text}");
+    assert_eq!(
+        Source::new(&[]).value(UNINFERABLE).as_deref(),
+        Ok(UNINFERABLE)
+    );
 }
 
 #[test]

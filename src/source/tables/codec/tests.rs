@@ -232,7 +232,7 @@ fn a_cause_of_a_later_release_is_stored_again_until_a_dismissal() {
     known.begin_snapshot(OID);
     known.complete_snapshot(OID);
     assert_eq!(known.add_mark(OID).unknown_bits, 1 << 40);
-    assert_eq!(known.marked()[&OID].causes, [MarkCause::Unknown]);
+    assert_eq!(Vec::from_iter(known.causes(OID)), [MarkCause::Unknown]);
     known.dismiss(|_| true);
-    assert!(known.marked().is_empty());
+    assert!(!known.is_marked(OID));
 }
