@@ -97,7 +97,8 @@ pub(super) async fn needs_probe(
         }
         Mode::ChangeEvents => position.is_some(),
     };
-    let has_failed = has_lacked_publication && has_delivered;
+    // An interrupted snapshot would otherwise begin with the same undecodable changes for ever.
+    let has_failed = has_lacked_publication && (has_delivered || facts.has_unfinished_snapshot());
     if has_failed || horizon.recovering.is_some() {
         return Ok(true);
     }
@@ -117,7 +118,13 @@ pub(super) async fn probe(
     connector: &SourceConnector,
     session: &Session,
 ) -> Result<bool, Failure> {
-    let Some(at) = facts.offset() else {
+    // A repeated snapshot keeps the slot, and reads all of it.
+    let start = if facts.has_unfinished_snapshot() {
+        facts.usable_slot(connector).and_then(|slot| slot.confirmed)
+    } else {
+        facts.offset()
+    };
+    let Some(at) = start else {
         return Ok(false);
     };
     if facts.is_slot_active() || facts.gap(&Policy::of(connector))?.0.is_some() {

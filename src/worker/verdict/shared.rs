@@ -27,6 +27,8 @@ const WITHOUT_ANY_BROKER: &[LogCode] = &[
     LogCode::KafkaPartitionUnavailable,
     LogCode::TopicAwaited,
     LogCode::ConsumerRebalanceTimedOut,
+    // A source stops reading while it waits for a topic.
+    LogCode::PostgresAwaited,
 ];
 
 /// What a connector shows while it cannot reach Postgres, besides the error itself.
