@@ -70,16 +70,16 @@ fn the_children_of_an_outbox_are_sorted_together_with_it() {
 fn a_sort_that_postgres_rejects_does_not_stop_the_snapshot() {
     let mut outbox = outbox(&format!("create table outbox ({COLUMNS})"));
     let database = outbox.scene.name.clone();
-    for setting in ["work_mem = '64kB'", "temp_file_limit = 0"] {
+    for setting in ["work_mem = '64kB'", "temp_file_limit = '512kB'"] {
         outbox
             .scene
             .sql(&format!("alter database {database} set {setting}"));
     }
-    outbox.scene.sql(&unversioned("outbox", 1..=3_000));
+    outbox.scene.sql(&unversioned("outbox", 1..=15_000));
     let mut walpost = outbox.start();
     walpost.wait_code("snapshot_unsorted");
     walpost.stop();
-    outbox.assert_exactly(1..=3_000);
+    outbox.assert_exactly(1..=15_000);
 }
 
 #[test]

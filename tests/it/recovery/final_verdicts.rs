@@ -119,7 +119,7 @@ fn rows_that_a_row_filter_has_hidden_are_not_missing_after_an_update() {
 
 #[test]
 fn the_proof_begins_with_the_backlog_of_the_first_stream_that_verifies() {
-    let mut outbox = Outbox::new("final");
+    let mut outbox = Outbox::new("final").set("verify.interval.ms", "0");
     let mut walpost = outbox.start();
     outbox.insert([1]);
     lose(&mut outbox, [2]);
