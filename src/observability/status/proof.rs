@@ -60,6 +60,8 @@ pub(crate) struct PossibleLossReport {
     /// Whether the cause concerns the rows from before the stream began. If it is not clearable, Kafka has
     /// those that still exist.
     pub(crate) existing_rows: bool,
+    /// The existing rows are in doubt because an operator has set the offset past events.
+    pub(crate) is_offset_set: bool,
 }
 
 impl PossibleLossReport {
@@ -76,6 +78,7 @@ impl PossibleLossReport {
             is_clearable: true,
             why_not: None,
             existing_rows: false,
+            is_offset_set: false,
         }
     }
 
@@ -116,6 +119,9 @@ pub(crate) struct PossibleLossStatus {
     pub(crate) why_not: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) existing_rows: bool,
+    /// The existing rows are in doubt because an operator has set the offset past events.
+    #[serde(skip)]
+    pub(crate) is_offset_set: bool,
 }
 
 pub(in crate::observability) fn timestamp(ms: i64) -> f64 {
@@ -145,6 +151,7 @@ pub(super) fn list_possible_losses(
         is_current: cause.is_current,
         clearable: cause.is_clearable,
         existing_rows: cause.existing_rows,
+        is_offset_set: cause.is_offset_set,
         why_not: cause.why_not.as_ref().map(|text| redact(text).into_owned()),
     };
     causes.iter().take(LISTED_CAUSES).map(status).collect()

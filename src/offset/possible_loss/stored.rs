@@ -173,6 +173,7 @@ impl StoredLosses {
     fn existing_rows_report(&self, cause: &str) -> PossibleLossReport {
         PossibleLossReport {
             existing_rows: true,
+            is_offset_set: self.existing_rows == Some(ExistingRowsLoss::OffsetSet),
             ..PossibleLossReport::stored(cause, self.since_ms)
         }
     }

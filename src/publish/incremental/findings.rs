@@ -56,8 +56,8 @@ pub(super) fn log_finding(table: &str, finding: &Finding) {
         ),
         MarkKind::LeftoverRows | MarkKind::Unknown => (
             LogCode::RowsChangedWithoutEvents,
-            Diagnostic::new(format!("{what}, so Kafka may keep rows that the table lacks")),
-            "Delete those rows from Kafka",
+            Diagnostic::new(format!("{what}, so the topic may differ from the table")),
+            "Compare the topic with the table, and repair it",
         ),
         MarkKind::OldKeys | MarkKind::DeletedRows => (
             LogCode::KeyChanged,

@@ -486,6 +486,7 @@ impl OutboxLosses {
             is_current: cause.ended.is_none(),
             is_clearable: cause.is_clearable(),
             existing_rows: false,
+            is_offset_set: false,
             why_not: cause.error.as_ref().map(|error| error.message.clone()),
         };
         self.telemetry

@@ -254,12 +254,12 @@ impl Recovery {
 
     /// Whether Kafka or the slot has every row of the outbox, once the missing ones are published. An
     /// empty outbox proves nothing, because its application may delete each row at once. After a move of the
-    /// offset, the warning about such rows stays anyway.
+    /// offset, the warning about such rows stays anyway, and a row that was delivered before the move is accounted for.
     fn accounts_for_all_rows(&self, report: &ComparisonReport) -> bool {
         let has_rows = RowState::ALL
             .into_iter()
             .any(|state| report.count(state) > 0);
-        report.count(RowState::Unknown) == 0
+        report.count(RowState::Unknown) == report.unknown_before_skip
             && self
                 .request
                 .existing_rows_loss

@@ -36,6 +36,8 @@ pub(crate) struct ComparisonReport {
     /// Events in Kafka whose rows a failover or restore has removed.
     pub(crate) removed_rows: u64,
     pub(crate) unknown: BTreeMap<AbsenceReason, UnknownRows>,
+    /// How many of the unknown rows were delivered before the events that `offsets set` has skipped.
+    pub(crate) unknown_before_skip: u64,
     /// The rows that stop a recovery without `--force`, by reason.
     pub(super) needing_force: BTreeMap<AbsenceReason, DoubtfulRows>,
     /// For each compared table, whether any of its selected rows was found in Kafka.
@@ -83,6 +85,7 @@ impl ComparisonReport {
             list(&mut self.overtaken_ids);
         }
         if let Some(reason) = decision.reason {
+            self.unknown_before_skip += u64::from(decision.precedes_skip && !decision.needs_force);
             let rows = self.unknown.entry(reason).or_default();
             rows.count += 1;
             list(&mut rows.ids);

@@ -166,6 +166,8 @@ pub(super) struct RowDecision {
     /// The stream has skipped the row, and the row seems impossible to publish. A recovery still
     /// passes it to the connector, whose error handling decides, logs and counts that.
     pub(super) is_retried: bool,
+    /// The row was delivered before the events that `offsets set` has skipped.
+    pub(super) precedes_skip: bool,
 }
 
 impl From<RowState> for RowDecision {
@@ -179,6 +181,7 @@ impl From<RowState> for RowDecision {
             is_superseded: false,
             needs_force: false,
             is_retried: false,
+            precedes_skip: false,
         }
     }
 }

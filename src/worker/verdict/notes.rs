@@ -382,9 +382,15 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
             .since(Some(cause.seconds));
     }
     if cause.existing_rows {
-        let remedy = "If this stays after the repair, start once with snapshot.mode=always: that snapshot \
-                      publishes every row, so consumers get duplicates. To accept the topics as they are, use \
-                      --dismiss instead of --all --repair.";
+        let remedy = if cause.is_offset_set && !figures.has_change_events() {
+            "This stays after the repair if the records of some rows may have expired. A snapshot would \
+             publish expired events again, as duplicates after newer events. To accept the topics as they \
+             are, use --dismiss instead of --all --repair."
+        } else {
+            "If this stays after the repair, start once with snapshot.mode=always: that snapshot \
+             publishes every row, so consumers get duplicates. To accept the topics as they are, use \
+             --dismiss instead of --all --repair."
+        };
         let code = LogCode::ExistingRowsUnverified;
         return Problem::new("Kafka may lack existing rows", remedy, code)
             .step(Step::walpost(

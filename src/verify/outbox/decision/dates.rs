@@ -184,6 +184,14 @@ impl TableRules {
         !is_later && !self.precedes_skipped_rows(row)
     }
 
+    /// Whether nothing shows on which side of the events that `offsets set` has skipped the row is.
+    pub(super) fn is_undated_after_skip(&self, row: &Order) -> bool {
+        let Some(skipped) = &self.gap.skipped else {
+            return false;
+        };
+        row.time_us.is_none() && (skipped.since.xid == FullXid::ZERO || self.may_have_changed(row))
+    }
+
     fn is_dated_before(&self, row: &Order, time_ms: i64) -> bool {
         row.time_us.is_some_and(|us| {
             us.saturating_add(CLOCK_SKEW_US).div_euclid(1_000) + self.zone_ms() < time_ms

@@ -7,7 +7,8 @@
 //! A recovery needs `--force` for a row that could overwrite any producer's newer record on a compacted topic, or
 //! whose key has several rows to publish in an unknown order. It also needs it for a row that
 //! `snapshot.mode=no_data` may have skipped, that has the id and key of a record with another value, or that has
-//! the id of a discarded dead letter which Kafka has deleted.
+//! the id of a discarded dead letter which Kafka has deleted. After `offsets set`, it needs it for a row that nothing
+//! dates, if the topic has lost its first records.
 
 mod dates;
 mod gap;
@@ -153,7 +154,8 @@ impl Evidence {
         if table.is_pending(row) {
             return RowState::Pending.into();
         }
-        let decision = absence.decision(absence.key_order(tables));
+        let mut decision = absence.decision(absence.key_order(tables));
+        decision.precedes_skip = table.precedes_skipped_rows(&row.order);
         match record.filter(|record| !self.is_rejected(record)) {
             _ if !self.skips_poison => decision,
             None => RowDecision {
@@ -215,7 +217,7 @@ impl Absence<'_> {
 
     /// Why a recovery needs `--force` to publish this row: the row may overwrite a later event,
     /// predate the connector, or be a duplicate. A possible duplicate counts only with exactly-once
-    /// delivery.
+    /// delivery, or if nothing tells a skipped event from an expired one.
     fn doubt(&self, may_overwrite: bool) -> Option<AbsenceReason> {
         if may_overwrite || self.tombstone_may_have_expired() {
             Some(AbsenceReason::MayOverwrite)
@@ -224,7 +226,10 @@ impl Absence<'_> {
         } else {
             let is_new =
                 self.follows_offset() || (self.was_never_in_topic() && !self.may_be_rerouted());
-            (self.evidence.is_exactly_once && !is_new).then_some(AbsenceReason::MayDuplicate)
+            let may_be_expired =
+                self.table.is_undated_after_skip(&self.row.order) && self.may_precede_log_start();
+            ((self.evidence.is_exactly_once || may_be_expired) && !is_new)
+                .then_some(AbsenceReason::MayDuplicate)
         }
     }
 

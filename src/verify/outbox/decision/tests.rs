@@ -6,6 +6,7 @@ use crate::common::xid::{FullXid, Xid, XidTime};
 use crate::offset::{SkippedRows, Witness, XminSample};
 use crate::source::{Condition, FoundRow};
 use crate::verify::outbox::PendingRows;
+use crate::verify::outbox::report::ComparisonReport;
 use crate::verify::outbox::rows::TableRow;
 
 const HOUR: i64 = 3_600_000;
@@ -256,8 +257,19 @@ fn a_recovery_after_a_skip_publishes_the_skipped_rows_and_no_expired_ones() {
         ("skipped, and updated afterwards", |c| c.at(115, Some(2_000)), "publish"),
         ("delivered, and updated since", |c| c.at(105, Some(-HOUR)).with(|c| c.table.activity.has_updates = true), "before_gap"),
         ("delivered by another cluster", |c| moved(c).at(105, Some(-HOUR)), "before_gap"),
-        ("undated on another cluster", |c| moved(c).at(99, None), "publish"),
+        ("undated on another cluster", |c| moved(c).at(99, None), "stop: may_duplicate"),
+        ("undated, and forced", |c| moved(c).at(99, None).with(|c| c.rules.force = true), "publish"),
+        ("undated, in a whole topic", |c| moved(c).at(99, None).with(|c| c.topic().partitions = vec![emptied(0)]), "publish"),
+        ("undated after a rewrite", |c| c.with(|c| c.table.activity.replaced_by = Some(FullXid::new(105))), "stop: may_duplicate"),
     ]);
+    for (xid, accounted_for) in [(99, 1), (103, 1), (105, 0)] {
+        let mut case = skipped();
+        case.at(xid, None);
+        let decision = case.evidence.decide(&case.row, std::slice::from_ref(&case.table), &case.rules);
+        let mut report = ComparisonReport::default();
+        report.add("1", decision);
+        assert_eq!(report.unknown_before_skip, accounted_for, "transaction {xid}");
+    }
 }
 
 #[test]

@@ -119,6 +119,11 @@ impl Absence<'_> {
         }
     }
 
+    /// Whether the topic has lost its first records, and the row's record may have been among them.
+    pub(super) fn may_precede_log_start(&self) -> bool {
+        self.topic.partitions.iter().any(|one| one.log_start > 0) && !self.is_log_complete()
+    }
+
     /// Whether publishing the row cannot cause a duplicate.
     pub(super) fn was_never_in_topic(&self) -> bool {
         !self.topic.is_replaced && self.is_log_complete()
