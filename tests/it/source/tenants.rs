@@ -292,6 +292,7 @@ fn a_publication_of_inserts_and_updates_loses_its_updates_before_a_table_without
             let statements: String = text
                 .lines()
                 .filter(|line| line.contains("ALTER PUBLICATION"))
+                .take(2)
                 .collect();
             // In one transaction, which must not hide that the table is late.
             scene.sql(&statements);

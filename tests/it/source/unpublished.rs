@@ -117,20 +117,16 @@ fn a_table_that_no_predicate_matches_is_reported_once_and_counted() {
 }
 
 #[test]
-fn check_warns_about_a_large_object_as_payload() {
+fn check_refuses_a_large_object_as_payload() {
     let mut scene = Scene::new("unpublished");
     scene.sql("create domain lob as oid; alter table outbox add plain oid, add wrapped lob");
-    for (payload, warns) in [("plain", true), ("wrapped", true), ("payload", false)] {
+    for (payload, code) in [("plain", 2), ("wrapped", 2), ("payload", 0)] {
         let connector = scene
             .connector()
             .router("table.field.event.payload", payload);
-        let report = run_files(&["check"], &scene.worker(), &[&connector]).expect(0);
-        let warning = format!("the payload column \"{payload}\" of public.outbox");
-        assert_eq!(
-            report.warnings().contains(&warning),
-            warns,
-            "{}",
-            report.text()
-        );
+        let report = run_files(&["check"], &scene.worker(), &[&connector]).expect(code);
+        let refusal = format!("the payload column \"{payload}\" of public.outbox");
+        let text = report.text();
+        assert_eq!(text.contains(&refusal), code == 2, "{text}");
     }
 }
