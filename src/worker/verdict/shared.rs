@@ -27,8 +27,6 @@ const WITHOUT_ANY_BROKER: &[LogCode] = &[
     LogCode::KafkaPartitionUnavailable,
     LogCode::TopicAwaited,
     LogCode::ConsumerRebalanceTimedOut,
-    // A source stops reading while it waits for a topic.
-    LogCode::PostgresAwaited,
 ];
 
 /// What a connector shows while it cannot reach Postgres, besides the error itself.
@@ -154,8 +152,11 @@ impl Cause {
         };
         match self {
             Cause::Kafka(_) => {
-                let is_probed =
-                    |probe: &ProblemNote| probe.code == code || WITHOUT_ANY_BROKER.contains(&code);
+                // A source stops reading from Postgres while it waits for a topic.
+                let is_backpressure = note.code == LogCode::PostgresAwaited;
+                let is_probed = |probe: &ProblemNote| {
+                    probe.code == code || WITHOUT_ANY_BROKER.contains(&code) || is_backpressure
+                };
                 code == LogCode::KafkaUnreachable
                     || WITHOUT_KAFKA.contains(&code)
                     || probe.is_some_and(is_probed)
