@@ -40,7 +40,7 @@ pub(super) fn reject_clone(
         .step(Step::walpost(
             "Only if this server has replaced the original, publish the rows that Kafka lacks",
             &["recover"],
-        ))
+        ).manual())
         .see("docs/failover.md#restores-and-clones");
     let failure = Failure::of(Class::Gap, message).within("cannot recover");
     Err(failure.coded(LogCode::RecoveryRejected).into())

@@ -274,7 +274,7 @@ impl<'w> Comparison<'w> {
         // A plan lists the table's writers, so it must be made after this.
         let names = Vec::from_iter(candidates.iter().map(|(_, topic)| topic.clone()));
         let reader = Arc::clone(&self.reader);
-        let ends = blocking(move || reader.end_offsets(&names)).await?;
+        let mut ends = blocking(move || reader.end_offsets(&names)).await?;
         let mut tables = Vec::new();
         let mut outdated = BTreeSet::new();
         for (unit, topic) in candidates {
@@ -287,6 +287,9 @@ impl<'w> Comparison<'w> {
         if tables.is_empty() {
             return Ok(outdated);
         }
+        // The topic of a refused table is not read, and would count as deleted.
+        let topics: BTreeSet<&String> = tables.iter().map(|table| &table.topic).collect();
+        ends.retain(|(topic, _), _| topics.contains(topic));
         let writers = Vec::from_iter(tables.iter().flat_map(|it| it.writers()));
         waits::wait_for_writers(&session, &writers).await?;
         drop(session);
