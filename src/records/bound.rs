@@ -115,8 +115,9 @@ impl BoundTable {
             Operation::Insert { .. } if !connector.routing.insert_events => {
                 Admitted::Dropped(Dropped::Skipped)
             }
-            Operation::Insert { new } => row(new, None, ValueSource::Stream),
-            Operation::Read { new } => row(new, None, ValueSource::Snapshot),
+            Operation::Insert { new } | Operation::Read { new } => {
+                row(new, None, ValueSource::Stream)
+            }
             // A deletion and an insertion, to Debezium.
             Operation::Update { old, new }
                 if splits_key_updates && self.table.key_changed(old, new) =>

@@ -235,11 +235,15 @@ impl Candidate<'_> {
         };
         schema.optional |= !self.facts.not_null;
         let schema = Arc::new(schema);
-        let default = self
-            .facts
-            .default
-            .as_deref()
-            .and_then(|expression| defaults::evaluate(pg_type, &codec, &schema, expression));
+        let is_record_key = rule.is_none() && connector.change_events.is_some();
+        let default = self.facts.default.as_deref().and_then(|expression| {
+            let default = defaults::evaluate(pg_type, &codec, &schema, expression)?;
+            Some(if is_record_key {
+                codec.key_default(expression, default)
+            } else {
+                default
+            })
+        });
         let schema = match default {
             Some(default) => Arc::new(schema.defaulting_to(default)),
             None => schema,
@@ -252,7 +256,7 @@ impl Candidate<'_> {
             type_name: types::root(pg_type).name.clone(),
             mapping,
             is_not_null: self.facts.not_null,
-            is_record_key: rule.is_none() && connector.change_events.is_some(),
+            is_record_key,
         })
     }
 
@@ -396,11 +400,7 @@ impl BoundColumn {
 
     /// The value as it is stored; a NULL stays one.
     pub(super) fn read<'a>(&'a self, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
-        // A snapshot encodes infinite dates differently, so that a delete would miss its row.
-        match row.origin {
-            ValueSource::Snapshot if self.is_record_key => self.read_as(row, ValueSource::Stream),
-            origin => self.read_as(row, origin),
-        }
+        self.read_as(row, row.origin)
     }
 
     /// `None` for a masked column, which needs no value.
@@ -503,7 +503,10 @@ impl BoundColumn {
                 self.checked(value, false)
             }
             Cell::Text(bytes) => {
-                let text = std::str::from_utf8(bytes).map_err(|_| Unconvertible)?;
+                let mut text = std::str::from_utf8(bytes).map_err(|_| Unconvertible)?;
+                if self.is_record_key {
+                    text = self.codec.key_text(text);
+                }
                 let decoded = self.codec.decode(&self.schema, text, origin)?;
                 self.checked(decoded.value, decoded.lost)
             }

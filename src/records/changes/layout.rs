@@ -127,8 +127,6 @@ pub(crate) struct ColumnTraits {
     pub(crate) with_placeholder: Vec<usize>,
     /// Debezium 1.x wrote no trailing zeros in a fraction of a second.
     pub(crate) zoned_timestamps: Vec<usize>,
-    /// A snapshot encodes infinite and very old ones differently from the stream.
-    pub(crate) dates: Vec<usize>,
     /// The key columns whose records have the very text that Postgres sends.
     pub(crate) plain_keys: Vec<usize>,
 }
@@ -151,10 +149,8 @@ impl RecordBuilder {
             if column.unchanged_toast(placeholder) == Some(UnchangedToast::Placeholder) {
                 traits.with_placeholder.push(column.index);
             }
-            match column.codec {
-                Codec::TimestampZoned { .. } => traits.zoned_timestamps.push(column.index),
-                Codec::Date(_) => traits.dates.push(column.index),
-                _ => {}
+            if matches!(column.codec, Codec::TimestampZoned { .. }) {
+                traits.zoned_timestamps.push(column.index);
             }
         }
         let key = bound.iter().flat_map(|it| &it.table.key);

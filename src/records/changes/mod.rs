@@ -244,8 +244,9 @@ pub(super) struct Images<'a> {
 impl<'a> Images<'a> {
     fn new(connector: &'a SourceConnector, change: &Change<'a>, details: &Details<'a>) -> Self {
         let (before, after, origin) = match change.operation {
-            Operation::Insert { new } => (None, Some(new), ValueSource::Stream),
-            Operation::Read { new } => (None, Some(new), ValueSource::Snapshot),
+            Operation::Insert { new } | Operation::Read { new } => {
+                (None, Some(new), ValueSource::Stream)
+            }
             Operation::Update { old, new } => (old, Some(new), ValueSource::Stream),
             Operation::Delete => (details.deleted, None, ValueSource::Stream),
             Operation::Truncate => (None, None, ValueSource::Stream),

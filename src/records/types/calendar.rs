@@ -65,18 +65,18 @@ impl Moment {
         }
     }
 
-    /// Microseconds since the epoch; Java saturates the product and lets the sum overflow.
+    /// Microseconds since the epoch, or the end of their range.
     pub(super) fn epoch_micros(self) -> i64 {
         self.seconds
             .saturating_mul(1_000_000)
-            .wrapping_add(self.micros)
+            .saturating_add(self.micros)
     }
 
     /// Milliseconds since the epoch, rounded down.
     pub(super) fn epoch_millis(self) -> i64 {
         self.seconds
             .saturating_mul(1000)
-            .wrapping_add(self.micros / 1000)
+            .saturating_add(self.micros / 1000)
     }
 
     /// Nanoseconds since the epoch, where 64 bits hold them; infinity is the end of the range.
@@ -205,22 +205,12 @@ pub(in crate::records) fn java_date(millis: i64) -> String {
     out
 }
 
-/// Reads a `date`; infinity comes out as the dates that pgjdbc's constants wrap to.
+/// Reads a `date`; infinity is the last day, and -infinity the first.
 pub(super) fn parse_days(text: &str) -> Option<i64> {
     match text {
-        "infinity" => Some(days(-5_877_611, 6, 21)),
-        "-infinity" => Some(days(-5_877_611, 6, 22)),
+        "infinity" => Some(LAST_DAY),
+        "-infinity" => Some(FIRST_DAY),
         _ => parse_civil(text).map(Civil::days),
-    }
-}
-
-/// Reads a `date` in a snapshot or inside an array, where Debezium 3.6 has other dates for infinity.
-pub(super) fn legacy_days(text: &str) -> Option<i64> {
-    match text {
-        "infinity" => Some(POSITIVE_INFINITY.div_euclid(MILLIS_PER_DAY)),
-        // Long.MIN_VALUE milliseconds is in December of 292269055 BC, and `java.sql.Date` has no era.
-        "-infinity" => Some(days(292_269_055, 12, 2)),
-        _ => parse_days(text),
     }
 }
 

@@ -9,13 +9,13 @@ fn dates_of_every_era() {
         ("0044-03-15 BC", -735_160),
         ("10000-01-01", 2_932_897),
         ("1582-10-10", -141_432),
+        ("infinity", LAST_DAY),
+        ("-infinity", FIRST_DAY),
+        ("5877612-06-21 BC", -2_147_472_692),
+        ("5877612-06-22 BC", -2_147_472_691),
     ] {
         assert_eq!(parse_days(text), Some(expected), "{text}");
     }
-    let wrapped = |text| parse_days(text).map(|day| day as i32);
-    assert_eq!(wrapped("infinity"), Some(-2_147_472_692));
-    assert_eq!(wrapped("-infinity"), Some(-2_147_472_691));
-    assert_eq!(legacy_days("0044-03-15 BC"), Some(-735_160));
 }
 
 #[test]
@@ -26,10 +26,7 @@ fn timestamps_to_the_end_of_the_range() {
     assert_eq!(micros("0044-03-15 00:00:00 BC"), -63_517_824_000_000_000);
     assert_eq!(micros("infinity"), POSITIVE_INFINITY);
     assert_eq!(micros("-infinity"), NEGATIVE_INFINITY);
-    assert_eq!(
-        micros("294276-12-31 23:59:59.999999"),
-        -9_223_372_036_853_775_810
-    );
+    assert_eq!(micros("294276-12-31 23:59:59.999999"), i64::MAX);
 }
 
 #[test]

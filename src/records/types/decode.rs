@@ -48,7 +48,7 @@ impl Codec {
         Ok(Decoded { value, lost: false })
     }
 
-    /// Whether Debezium publishes this value as another one, because its Connect type lacks it.
+    /// Whether this value is published as another one, because its Connect type lacks it.
     fn alters(&self, text: &str) -> bool {
         let is_infinite = text.ends_with("infinity");
         match self {
@@ -99,7 +99,7 @@ impl Codec {
             Codec::Bit if text.is_empty() => return None,
             Codec::Bit => Value::Boolean(!binary::parse_bits(text)?.is_empty()),
             Codec::Bits => Value::Bytes(binary::parse_bits(text)?),
-            Codec::Date(mode) => date(*mode, day(text, origin)?),
+            Codec::Date(mode) => date(*mode, calendar::parse_days(text)?),
             Codec::Time(mode, precision) => time(*mode, *precision, calendar::parse_time(text)?)?,
             Codec::Timestamp(mode, precision) => {
                 timestamp(*mode, *precision, calendar::parse_timestamp(text)?)?
@@ -244,25 +244,16 @@ pub(super) fn money<'a>(mode: DecimalMode, digits: i32, value: &Decimal) -> Valu
     }
 }
 
-fn day(text: &str, origin: ValueSource) -> Option<i64> {
-    match origin {
-        ValueSource::Stream | ValueSource::Exact => calendar::parse_days(text),
-        ValueSource::Snapshot | ValueSource::Element => calendar::legacy_days(text),
-    }
-}
-
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "Java narrows the day number, and infinity relies on it"
-)]
+/// Only an infinite date is beyond 32 bits, and becomes the greatest or the least number of days.
 pub(super) fn date<'a>(mode: TimeMode, day: i64) -> Value<'a> {
+    let number = i32::try_from(day).unwrap_or(if day < 0 { i32::MIN } else { i32::MAX });
     match mode {
         TimeMode::IsoString => Value::String(calendar::iso_date(day).into()),
-        TimeMode::Connect => Value::Date(i64::from(day as i32) * MILLIS_PER_DAY),
+        TimeMode::Connect => Value::Date(i64::from(number) * MILLIS_PER_DAY),
         TimeMode::Adaptive
         | TimeMode::AdaptiveTimeMicroseconds
         | TimeMode::Microseconds
-        | TimeMode::Nanoseconds => Value::Int32(day as i32),
+        | TimeMode::Nanoseconds => Value::Int32(number),
     }
 }
 

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use jiff::Timestamp;
 use num_bigint::BigInt;
 
-use super::{Codec, Precision};
+use super::{Codec, Precision, infinite_keys};
 use crate::config::{BinaryMode, DecimalMode, TimeMode};
 use crate::records::changes::KeyPart;
 
@@ -30,7 +30,10 @@ impl Codec {
             Codec::Date(TimeMode::IsoString)
             | Codec::Time(TimeMode::IsoString, _)
             | Codec::Timestamp(TimeMode::IsoString, _) => text.trim_end_matches('Z').to_owned(),
-            Codec::Date(_) => instant(NANOS_PER_DAY)?.strftime("%F").to_string(),
+            Codec::Date(_) => match infinite_keys::of_days(text) {
+                Some(infinite) => infinite.to_owned(),
+                None => instant(NANOS_PER_DAY)?.strftime("%F").to_string(),
+            },
             Codec::Time(mode, precision) => {
                 let is_adaptive = *mode == TimeMode::Adaptive;
                 let at = instant(unit(*mode, is_adaptive && *precision == Precision::Millis))?;
@@ -88,6 +91,7 @@ mod tests {
             (Codec::Bytea(BinaryMode::Hex), "\"fbff\"", Some("\\xfbff")),
             (Codec::Date(adaptive), "-1", Some("1969-12-31")),
             (Codec::Date(adaptive), "2147483647", None),
+            (Codec::Date(adaptive), "-2147472692", Some("infinity")),
             (
                 Codec::Date(TimeMode::IsoString),
                 "\"2020-01-02Z\"",

@@ -115,6 +115,20 @@ pub(super) struct Interval {
 
 /// Reads `1 year 2 mons -3 days +04:05:06.789`. Words it does not know count nothing.
 pub(super) fn parse_interval(text: &str) -> Option<Interval> {
+    // Postgres 17 has infinite intervals. They become the longest that months and days can express.
+    let longest = match text {
+        "infinity" => Some(i32::MAX),
+        "-infinity" => Some(i32::MIN),
+        _ => None,
+    };
+    if let Some(count) = longest {
+        return Some(Interval {
+            years: count / 12,
+            months: count % 12,
+            days: count,
+            ..Interval::default()
+        });
+    }
     let mut interval = Interval::default();
     let text = text.replace(['+', '@'], " ");
     let mut words = text.split_ascii_whitespace();

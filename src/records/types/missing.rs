@@ -58,8 +58,7 @@ impl Codec {
     }
 
     /// What a default says with infinity, or with 24:00: the first or last date and time that
-    /// Java's classes have, or nothing (the inner `None`) where its unit cannot hold them. A value
-    /// of the stream takes another way and comes out elsewhere.
+    /// Java's classes have, or nothing (the inner `None`) where its unit cannot hold them.
     pub(in crate::records) fn at_javas_limit(&self, text: &str) -> Option<Option<Value<'static>>> {
         let last = match text {
             "infinity" | "24:00:00" => true,

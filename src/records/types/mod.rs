@@ -6,6 +6,7 @@ mod binary;
 pub(super) mod calendar;
 mod decode;
 mod describe;
+mod infinite_keys;
 mod inverse;
 mod literal;
 mod measure;
@@ -85,10 +86,8 @@ pub(super) enum Precision {
 /// Through which of Java's classes a value would have passed; some of them lose something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueSource {
-    /// A value of the stream.
+    /// A value of the stream or of a snapshot.
     Stream,
-    /// A value of a snapshot.
-    Snapshot,
     /// An element of an array.
     Element,
     /// None of them: a value for a registered Avro schema, which is exact or unconvertible.

@@ -236,7 +236,7 @@ proptest::proptest! {
     fn no_text_panics_whatever_the_type(text in "\\PC{0,24}", at in 0..NAMES.len(), listed: bool) {
         let pg_type = if listed { array(base(NAMES[at])) } else { base(NAMES[at]) };
         if let Some((schema, codec)) = described(&pg_type, -1) {
-            for origin in [ValueSource::Stream, ValueSource::Snapshot, ValueSource::Element] {
+            for origin in [ValueSource::Stream, ValueSource::Element] {
                 let _ = codec.decode(&schema, &text, origin);
             }
         }

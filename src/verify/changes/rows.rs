@@ -13,7 +13,7 @@ use super::tables::ComparedTable;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::postgres::row::{Cell, Tuple};
+use crate::postgres::row::Tuple;
 use crate::source::incremental::{Plan, Step, TableCursor};
 
 /// A row, as [`read_rows`] passes it on.
@@ -91,7 +91,6 @@ async fn read_part(
     rows_read: &AtomicU64,
     on_row: &mut impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
-    let dates = encoder.builder.column_traits(plan.relation.oid).dates;
     let mut cursor = TableCursor::new(plan);
     let mut records = Vec::new();
     loop {
@@ -108,9 +107,6 @@ async fn read_part(
             if let Ok(record) = encoder.convert(Image::Read(tuple)).await? {
                 exceeded_limit = limits.exceeded_by(&record);
                 records.push(encoder.decode(record)?);
-            }
-            if dates.iter().any(|at| is_odd_date(tuple.cell(*at))) {
-                records.extend(encoder.encode(Image::Inserted(tuple)).await?);
             }
             if !records.is_empty() {
                 records.extend(encoder.encode_keeping_nulls(tuple).await?);
@@ -142,9 +138,4 @@ async fn key_of_poison(
     // A key that cannot be published has no record either.
     let key = delete.ok().and_then(|record| record.key);
     Ok(key.unwrap_or_else(|| own.join(", ").into_bytes().into()))
-}
-
-/// Whether it is infinite, or from before the Gregorian calendar.
-fn is_odd_date(cell: Cell<'_>) -> bool {
-    matches!(cell, Cell::Text(text) if text.len() != "1583-01-01".len() || text < &b"1583"[..])
 }

@@ -83,6 +83,7 @@ fn an_infinite_date_has_one_key_and_an_unsupported_array_a_remedy_that_works() {
     scene.sql("delete from orders");
     let mut tail = tail(&scene, "orders");
     let records = tail.exactly(3);
+    assert_eq!(records[0].key_text(), r#"{"id":1,"until":-2147472692}"#);
     assert_eq!(records[0].key_text(), records[1].key_text());
     walpost.stop();
 }

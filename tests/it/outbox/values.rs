@@ -14,8 +14,8 @@ fn times_beyond_every_calendar_are_headers_and_no_stop() {
     let _walpost = stream(&scene, &connector);
     // The text is Debezium's: ISO for an instant, days since 1970 for a date.
     let moments = [
-        ("infinity", "infinity", "-2147472692"),
-        ("-infinity", "-infinity", "-2147472691"),
+        ("infinity", "infinity", "2147483647"),
+        ("-infinity", "-infinity", "-2147483648"),
         ("0044-03-15 BC", "-0043-03-15T00:00:00.000000Z", "-735160"),
         (
             "294276-01-01",

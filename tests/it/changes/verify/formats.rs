@@ -9,7 +9,7 @@ use crate::support::{Connector, consumer};
 
 const UNWRAP: &str = "io.debezium.transforms.ExtractNewRecordState";
 
-/// `flags` has no placeholder. A snapshot encodes the date differently from the stream.
+/// `flags` has no placeholder.
 const ITEMS: &str = "
     create table items (id bigint primary key, name text default 'none', total numeric(8, 2), born date,
         seen timestamptz default now(), body text, flags bool[], secret text);
