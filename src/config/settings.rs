@@ -224,6 +224,13 @@ impl View<'_> {
         self.parsed(name, value::flag).unwrap_or_default()
     }
 
+    /// A flag whose default depends on what it applies to.
+    pub(super) fn flag_or(&self, name: &str, unset: bool) -> bool {
+        self.configured(name)
+            .and_then(|text| value::flag(text).ok())
+            .unwrap_or(unset)
+    }
+
     /// A number.
     pub(super) fn number<N: TryFrom<i64> + Default>(&self, name: &str) -> N {
         let bounds = match self.property(name).map(|property| property.kind) {

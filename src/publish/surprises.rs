@@ -7,7 +7,6 @@
 //! | `REPLICA IDENTITY FULL` on a partitioned table alone | `before` still lacks the old values. Set it on each partition, also on new ones |
 //! | A key outside the replica identity | Deletes and tombstones get an invented key, such as `0` or `""` |
 //! | A deferrable key | In `UPDATE t SET id = id + 1`, one row's delete removes its successor from consumers |
-//! | Generated columns | A snapshot has them, but inserts and updates do not. Exclude or publish them |
 //! | Truncates in a compacted topic | A truncate has no key, so it is poison |
 //! | No key | Null keys have no order across partitions, and a compacted topic rejects them |
 
@@ -20,12 +19,12 @@ use crate::common::log::LogCode;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::records::{
-    ChangeColumns, UnchangedToast, null_defaults, replaces_keys, route_table, unknown_type_remedy,
+    ChangeColumns, UnchangedToast, replaces_keys, route_table, unknown_type_remedy,
 };
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
-    Catalog, IdentityConflict, LastListing, RuleNames, SelectedTables, TableRouting,
-    full_identity_conflict, instead_of_full_identity, with_planned_identities,
+    Catalog, IdentityConflict, LastListing, SelectedTables, TableRouting, full_identity_conflict,
+    instead_of_full_identity, with_planned_identities,
 };
 
 /// How many tables a finding names.
@@ -61,7 +60,6 @@ pub(crate) async fn find_surprises(
         tables,
         ..
     } = selected;
-    let null_remedies = null_defaults::remedies(connector);
     let ancestors = BTreeSet::from_iter(tables.iter().flat_map(|it| it.ancestors.clone()));
     let ancestors = catalog.tables(&Vec::from_iter(ancestors)).await?;
     let roots = tables
@@ -75,26 +73,20 @@ pub(crate) async fn find_surprises(
     );
     let mut found = BTreeMap::<(Surprise, Option<IdentityConflict>), Vec<String>>::new();
     for table in tables {
-        let filter = &connector.tables;
         let senders = change_senders(connector, table, publication);
         let Some(first) = senders.first() else {
             continue;
         };
-        let rule_names = RuleNames::of(first, filter);
         let (relation, resolved) = selected.resolve(table, first)?;
         let Some(columns) = ChangeColumns::of(connector, &relation, &resolved) else {
             continue;
         };
         let mut surprises = surprises(connector, table, &columns, storage);
-        let generated = unsent_generated(connector, table, &rule_names, publication);
+        let unsent = resolved.unsent.iter().filter(|column| column.is_shown);
+        let generated: Vec<&str> = unsent.map(|column| column.name.as_str()).collect();
         surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
         if has_full_identity_only_above(connector, &senders, &full_roots) {
             surprises.push((Surprise::RootIdentity, Vec::new()));
-        }
-        if !null_remedies.is_empty() && !columns.defaulted.is_empty() {
-            let names = columns.defaulted.iter().map(String::as_str).collect();
-            let remedy = null_remedies.join(", and ");
-            surprises.push((Surprise::NullAsDefault(remedy), names));
         }
         for (surprise, names) in surprises {
             let mut entry = if names.is_empty() {
@@ -138,22 +130,6 @@ pub(crate) fn change_senders<'t>(
     senders
 }
 
-/// The selected generated columns that a snapshot has, but the stream does not.
-fn unsent_generated<'t>(
-    connector: &SourceConnector,
-    table: &'t Table,
-    names: &RuleNames,
-    publication: &Publication,
-) -> Vec<&'t str> {
-    let sent = publication.columns(table);
-    let rules = &connector.routing.columns;
-    let read = publication.columns_with(table, true).into_iter();
-    read.map(|column| column.name.as_str())
-        .filter(|column| !sent.iter().any(|it| it.name == *column))
-        .filter(|column| names.rule(rules, column).is_shown)
-        .collect()
-}
-
 /// Whether a partition whose rows are sent lacks the full identity that one of its ancestors has. `full`
 /// has the OIDs of the partitioned tables with a full identity.
 fn has_full_identity_only_above(
@@ -193,8 +169,6 @@ enum Surprise {
     Generated,
     /// With the remedy.
     UnknownType(&'static str),
-    /// With the remedy.
-    NullAsDefault(String),
     Toast(UnchangedToast),
     /// The table has rows, but no value is stored out of line.
     FutureToast(UnchangedToast),
@@ -300,22 +274,17 @@ impl Surprise {
                      removes it from consumers.",
                 )
                 .detail("Make the key NOT DEFERRABLE, or name another unique key in message.key.columns."),
-            Self::Generated => Diagnostic::new(format!(
-                "generated columns are in a snapshot, but not in the inserts and updates of {tables}"
-            ))
-            .detail(
-                "Name them in column.exclude.list, or, for stored ones from Postgres 18, set the \
-                 publication's publish_generated_columns = stored.",
-            ),
+            Self::Generated => {
+                return Outcome::Passed(format!(
+                    "the change events of {tables} lack those generated columns, which Postgres does not \
+                     stream; from Postgres 18, the publication's publish_generated_columns = stored adds \
+                     stored ones"
+                ));
+            }
             Self::UnknownType(remedy) => Diagnostic::new(format!(
                 "columns of unknown types are left out of the change events of {tables}"
             ))
             .detail(format!("For each, {remedy}.")),
-            Self::NullAsDefault(remedy) => Diagnostic::new(format!(
-                "NULL is published as the column's default in {tables}, and as a zero or the start of 1970 \
-                 if that default calls a function"
-            ))
-            .detail(format!("To keep NULL, {remedy}.")),
             Self::Toast(UnchangedToast::Placeholder) => Diagnostic::new(format!(
                 "an update that leaves a TOAST value (above about 2 kB) unchanged has \
                  unavailable.value.placeholder instead of it in {tables}"

@@ -68,6 +68,7 @@ fn every_case_is_reproduced_byte_for_byte() {
     for line in CASES.lines().chain(OWN_CASES.lines()) {
         let (name, mut case) = by_name(line);
         let name = name.as_str();
+        replace_nulls_as_debezium(&mut case);
         if let Some(ours) = corrected.remove(name) {
             for member in ["outcome", "records"] {
                 case[member] = ours[member].clone();
@@ -101,6 +102,36 @@ fn every_case_is_reproduced_byte_for_byte() {
         wrong.len(),
         wrong.join("\n")
     );
+}
+
+/// Sets what makes walpost replace NULL with a column's default wherever Debezium does.
+fn replace_nulls_as_debezium(case: &mut Json) {
+    const OPTION: &str = "replace.null.with.default";
+    const CLASSES: [&str; 10] = [
+        "JsonConverter",
+        "EventRouter",
+        "ExtractNewRecordState",
+        "HeaderFrom$Value",
+        "ReplaceField$Value",
+        "ExtractField$Value",
+        "SetSchemaMetadata$Value",
+        "MaskField$Value",
+        "TimestampConverter$Value",
+        "Flatten$Value",
+    ];
+    let config = case["config"].as_object_mut().unwrap();
+    for (name, class) in config.clone() {
+        let class = class.as_str().unwrap_or_default().trim();
+        if !CLASSES.iter().any(|known| class.ends_with(known)) {
+            continue;
+        }
+        let option = match name.strip_suffix(".type") {
+            Some(prefix) if name.starts_with("transforms.") => format!("{prefix}.{OPTION}"),
+            _ if name.starts_with("value.converter") => format!("{name}.{OPTION}"),
+            _ => continue,
+        };
+        config.entry(option).or_insert("true".into());
+    }
 }
 
 /// Name to what stands behind the first tab.

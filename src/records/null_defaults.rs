@@ -1,8 +1,6 @@
 //! Which parts of a connector file publish a column's default in place of NULL.
 
-use crate::config::{
-    Converter, EnvelopeEffect, NullEffect, RegistryApi, SourceConnector, Transform,
-};
+use crate::config::{Converter, EnvelopeEffect, NullEffect, SourceConnector, Transform};
 
 const OPTION: &str = "replace.null.with.default=false";
 
@@ -25,12 +23,7 @@ fn of_converter(converter: &Converter) -> Option<String> {
             Some(format!("set value.converter.{OPTION}"))
         }
         Converter::Avro(avro) if avro.null_to_default && !avro.uses_registered_schema() => {
-            Some(match avro.api {
-                RegistryApi::Confluent => {
-                    "set value.converter.ignore.default.for.nullables=true".to_owned()
-                }
-                _ => "use Confluent's converter with ignore.default.for.nullables=true".to_owned(),
-            })
+            Some("set value.converter.ignore.default.for.nullables=true".to_owned())
         }
         _ => None,
     }
@@ -41,6 +34,5 @@ fn of_transform(transform: &Transform) -> Option<String> {
     match transform.kind.effects().nulls {
         NullEffect::Keeps => None,
         NullEffect::ReplacesByOption => Some(format!("set transforms.{alias}.{OPTION}")),
-        NullEffect::AlwaysReplaces => Some(format!("do without the Flatten transform {alias}")),
     }
 }

@@ -94,11 +94,12 @@ pub(crate) fn omission_warnings(
         }
     }
     for column in resolved.unsent.iter().filter(|it| is_wanted(&it.name)) {
-        if column.is_shown {
+        // Only a placement asks for such a column. All change events lack it alike.
+        if column.is_shown && !has_change_events {
             let text = format!(
-                "column {label}.{} is left out of the stream and of incremental snapshots, because it is \
-                 generated; name it in column.exclude.list, or, for a stored one from Postgres 18, set the \
-                 publication's publish_generated_columns = stored",
+                "column {label}.{} is left out, because it is generated; name it in column.exclude.list, \
+                 or, for a stored one from Postgres 18, set the publication's \
+                 publish_generated_columns = stored",
                 column.name
             );
             warnings.push((LogCode::ColumnOmitted, text));

@@ -87,8 +87,6 @@ pub(crate) struct ChangeColumns {
     pub(crate) unchanged: Vec<(String, UnchangedToast)>,
     /// Left out, because their type has no Connect schema.
     pub(crate) unknown: Vec<String>,
-    /// They can be NULL, and their schema has a default.
-    pub(crate) defaulted: Vec<String>,
 }
 
 impl ChangeColumns {
@@ -121,10 +119,7 @@ impl ChangeColumns {
             let name = relation.columns.get(column.index)?.name.clone();
             Some((name, column.unchanged_toast(placeholder)?))
         });
-        let columns = table.columns.iter().filter(|it| !it.is_masked());
-        let defaulted = columns.filter(|it| it.schema.optional && it.schema.default.is_some());
         Some(Self {
-            defaulted: Vec::from_iter(defaulted.map(|it| relation.columns[it.index].name.clone())),
             key,
             unchanged: unchanged.collect(),
             unknown,

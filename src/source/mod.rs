@@ -74,7 +74,7 @@ pub(crate) use publication::replica_identity::{
 };
 pub(crate) use publication::switch::PublicationSwitch;
 pub(crate) use publication::updates::{gains_updates, publish_option};
-pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, omits_generated_column};
+pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;

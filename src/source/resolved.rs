@@ -225,23 +225,6 @@ impl ResolvedTable {
     }
 }
 
-/// Whether the lists let a generated column of `table` into its records, although `relation` lacks that column.
-pub(crate) fn omits_generated_column(
-    connector: &SourceConnector,
-    table: &Table,
-    relation: &Relation,
-) -> bool {
-    let names = RuleNames::of(table, &connector.tables);
-    let generated = table.columns.iter().filter(|it| it.generated);
-    generated
-        .filter(|column| relation.columns.iter().all(|it| it.name != column.name))
-        .any(|column| {
-            names
-                .rule(&connector.routing.columns, &column.name)
-                .is_shown
-        })
-}
-
 impl RuleNames {
     /// For a table that is no partition.
     pub(crate) fn own(relation: &Relation) -> Self {

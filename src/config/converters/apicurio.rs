@@ -70,7 +70,7 @@ pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -
         strict: false,
         connect_metadata: settings.view(prefix, &AVRO).flag("connect.meta.data"),
         scrub_names: false,
-        null_to_default: true,
+        null_to_default: super::avro_replaces_null(settings, prefix),
     }
 }
 

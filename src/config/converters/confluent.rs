@@ -46,7 +46,7 @@ pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -
         selection,
         connect_metadata: settings.view(prefix, &AVRO).flag("connect.meta.data"),
         scrub_names: view.flag("scrub.invalid.names"),
-        null_to_default: !view.flag("ignore.default.for.nullables"),
+        null_to_default: super::avro_replaces_null(settings, prefix),
     }
 }
 

@@ -16,6 +16,9 @@ pub(super) const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "h
 pub(super) const CONFLUENT: &str = "io.confluent.connect.avro.AvroConverter";
 pub(super) const APICURIO: &str = "io.apicurio.registry.utils.converter.AvroConverter";
 
+const REPLACE_NULL: &str = "replace.null.with.default";
+const IGNORE_DEFAULT: &str = "ignore.default.for.nullables";
+
 /// The options of a converter class; `None` if it is not supported. A file without the class may
 /// hold options for any.
 pub(super) fn options_of(class: Option<&str>) -> Option<Vec<&'static Family>> {
@@ -30,7 +33,36 @@ pub(super) fn options_of(class: Option<&str>) -> Option<Vec<&'static Family>> {
 /// Reads the three converters.
 pub(super) fn read(connector: &Settings, worker: &Settings, findings: &mut Findings) -> Converters {
     let [key, value, header] = CONVERTERS.map(|name| one(connector, worker, name, findings));
-    Converters { key, value, header }
+    let settings = if connector.get("value.converter").is_some() {
+        connector
+    } else {
+        worker
+    };
+    let has_null_option = settings
+        .below("value.converter.")
+        .any(|(name, _)| name.ends_with(REPLACE_NULL) || name.ends_with(IGNORE_DEFAULT));
+    let knows_defaults = matches!(
+        value,
+        Converter::Json(_) | Converter::Avro(_) | Converter::BinaryData(Some(_))
+    );
+    Converters {
+        key,
+        value,
+        header,
+        fills_snapshot_field: knows_defaults && !has_null_option,
+    }
+}
+
+/// Whether the converter whose options have this `prefix` replaces NULL with a default unless the file says otherwise.
+/// Keys keep the bytes that Connect gives them, also in the headers that name a row's old or new key.
+fn replaces_null_if_unset(prefix: &str) -> bool {
+    !prefix.starts_with("value.")
+}
+
+/// Whether an Avro converter replaces NULL with a default.
+fn avro_replaces_null(settings: &Settings, prefix: &str) -> bool {
+    let view = settings.view(prefix, &AVRO);
+    !view.flag_or(IGNORE_DEFAULT, !replaces_null_if_unset(prefix))
 }
 
 /// A connector that names the class brings its own options; one that does not gets the worker's
@@ -90,7 +122,7 @@ fn build(
         Ok(Converter::Json(mut json)) => {
             json.schemas = view.flag("schemas.enable");
             json.decimal_numeric = view.choice("decimal.format") == "NUMERIC";
-            json.null_to_default = view.flag("replace.null.with.default");
+            json.null_to_default = view.flag_or(REPLACE_NULL, replaces_null_if_unset(&prefix));
             Some(Converter::Json(json))
         }
         Ok(Converter::BinaryData(_)) => {

@@ -33,6 +33,7 @@ pub(in super::super) static AVRO: Family = Family {
     prefix: "<key|value>.converter.",
     properties: &[
         works("connect.meta.data", Kind::Flag, "true", "Add `connect.*` attributes to schemas."),
+        works("ignore.default.for.nullables", Kind::Flag, "true", "Write NULL instead of an optional field's default. For keys the default is `false`."),
         no_effect("enhanced.avro.schema.support", Kind::Flag, "false", "Preserve Avro enums and package names.", "schemas derived from Postgres have no Avro enums"),
         no_effect("schemas.cache.config", Kind::Number(-1, i32::MAX as i64), "1000", "Number of cached schemas.", CACHE),
         no_effect("schemas.enable", Kind::Flag, "true", "An option of `JsonConverter`.", "Avro data always has a schema"),
@@ -57,7 +58,6 @@ pub(in super::super) static CONFLUENT_AVRO: Family = Family {
         works("key.subject.name.strategy", Kind::Class, "TopicNameStrategy", "Subject of key schemas: `TopicNameStrategy`, `RecordNameStrategy` or `TopicRecordNameStrategy`."),
         works("value.subject.name.strategy", Kind::Class, "TopicNameStrategy", "Subject of value schemas: `TopicNameStrategy`, `RecordNameStrategy` or `TopicRecordNameStrategy`."),
         works("scrub.invalid.names", Kind::Flag, "false", "Replace characters that Avro names cannot contain."),
-        works("ignore.default.for.nullables", Kind::Flag, "false", "Write NULL instead of an optional field's default."),
         works("basic.auth.credentials.source", Kind::Choice(&["URL", "USER_INFO"]), "URL", "Source of basic authentication credentials."),
         works("basic.auth.user.info", Kind::Secret, "", "`user:password`, for `USER_INFO`."),
         works("schema.registry.basic.auth.user.info", Kind::Secret, "", "Old name of `basic.auth.user.info`."),

@@ -82,7 +82,7 @@ pub(in super::super) static CONVERTER: Family = Family {
     properties: &[
         works("schemas.enable", Kind::Flag, "true", "`JsonConverter`: wrap each value in its schema."),
         works("decimal.format", Kind::Choice(&["BASE64", "NUMERIC"]), "BASE64", "`JsonConverter`: how decimals are written."),
-        works("replace.null.with.default", Kind::Flag, "true", "`JsonConverter`: write a column's default where the value is NULL."),
+        works("replace.null.with.default", Kind::Flag, "false", "`JsonConverter`: write a column's default where the value is NULL. For keys and headers the default is `true`."),
         no_effect("schemas.cache.size", Kind::Number(0, i32::MAX as i64), "1000", "`JsonConverter`: number of cached schemas.", "schemas are cached until the table changes"),
         refused("schema.content", Kind::Text, "", "`JsonConverter`: a fixed schema for all values.", "a fixed schema is not supported"),
         refused("converter.encoding", Kind::Choice(&["UTF-8", "UTF8"]), "UTF-8", "`StringConverter`: character set.", "text is always written in UTF-8"),

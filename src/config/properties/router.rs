@@ -147,6 +147,13 @@ pub(in crate::config) static ROUTER: Family = Family {
             "Publish a tombstone when the payload is NULL or empty.",
         ),
         works(
+            "replace.null.with.default",
+            Kind::Flag,
+            "false",
+            "Use a column's default where the payload, or a column that is placed in a header or the \
+             envelope, is NULL. The key and the id always do.",
+        ),
+        works(
             "table.op.invalid.behavior",
             Kind::Choice(&["warn", "error", "fatal"]),
             "warn",

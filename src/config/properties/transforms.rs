@@ -7,8 +7,8 @@ const PREFIX: &str = "transforms.<alias>.";
 const NULL_TO_DEFAULT: Property = works(
     "replace.null.with.default",
     Kind::Flag,
-    "true",
-    "Use a column's default where the value is NULL.",
+    "false",
+    "Use a column's default where the value is NULL. For `$Key` the default is `true`.",
 );
 
 #[rustfmt::skip] // one row per property
@@ -150,7 +150,7 @@ pub(in crate::config) static EXTRACT_NEW_RECORD_STATE: Family = Family {
         works("drop.fields.from.key", Kind::Flag, "false", "Also remove the listed fields from the key."),
         works("drop.fields.keep.schema.compatible", Kind::Flag, "true", "Remove only optional fields."),
         no_effect("drop.fields.<setting…>", Kind::Text, "", "Any other setting.", "Debezium has no such setting"),
-        works("replace.null.with.default", Kind::Flag, "true", "In the `rewrite` modes, use a column's default where the value is NULL."),
+        works("replace.null.with.default", Kind::Flag, "false", "In the `rewrite` modes, use a column's default where the value is NULL. `route.by.field` does so unless this is set to `false`."),
     ],
 };
 
@@ -195,7 +195,7 @@ pub(in crate::config) static VALUE_TO_KEY: Family = Family {
     prefix: PREFIX,
     properties: &[
         works("fields", Kind::List, "", "Fields of the value that become the key. Required."),
-        NULL_TO_DEFAULT,
+        works("replace.null.with.default", Kind::Flag, "true", "Use a column's default in the key where the value is NULL."),
     ],
 };
 
@@ -233,10 +233,11 @@ pub(in crate::config) static TIMESTAMP_CONVERTER: Family = Family {
 pub(in crate::config) static FLATTEN: Family = Family {
     title: "Flatten",
     intro: "Options of `org.apache.kafka.connect.transforms.Flatten$Value` and `$Key`, which name the fields of nested structs by their \
-            paths. They need `change.events=true`, replace NULL with a column's default, and fail on a map.",
+            paths. They need `change.events=true`, and fail on a map.",
     prefix: PREFIX,
     properties: &[
         works("delimiter", Kind::Text, ".", "Text between the names of a path."),
+        NULL_TO_DEFAULT,
     ],
 };
 

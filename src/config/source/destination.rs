@@ -94,7 +94,12 @@ fn declared(settings: &Settings, prefix: &str, family: &'static Family) -> Vec<D
         }
         for &name in row.names {
             let value = spelled(&view, family, name);
-            if value != spelled(&defaults, family, name) {
+            let is_declared = match row.hashing {
+                // For a key it is true if unset, whatever its default for values.
+                Hashing::ForNullDefaults => !view.flag_or(name, true),
+                _ => value != spelled(&defaults, family, name),
+            };
+            if is_declared {
                 declared.push(DeclaredSetting {
                     name,
                     text: format!("{name}={value}"),

@@ -1,6 +1,6 @@
 //! The transforms of change events: their classes, and how their options are read.
 
-use super::offered::{Columns, Offered, is_of_key};
+use super::offered::{Columns, Offered, is_of_key, replaces_null};
 use super::router::{adjustment, rewriter};
 use super::unwrap;
 use crate::config::problem::Findings;
@@ -78,6 +78,7 @@ pub(super) static FOR_CHANGE_EVENTS: &[Offered] = &[
             Some(TransformKind::Change(ChangeTransform::Flatten(Flatten {
                 of_key: is_of_key(view),
                 delimiter: view.text("delimiter").trim().to_owned(),
+                null_to_default: replaces_null(view),
             })))
         },
     },
@@ -139,7 +140,8 @@ fn mask(view: &View<'_>, findings: &mut Findings) -> ChangeTransform {
         of_key: is_of_key(view),
         fields: fields(view, findings),
         replacement,
-        null_to_default: view.flag("replace.null.with.default"),
+        null_to_default: replaces_null(view),
+        key_fields: Vec::new(),
     })
 }
 
@@ -177,7 +179,8 @@ fn timestamp(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform
             "nanoseconds" => 1_000_000_000,
             _ => 1000,
         },
-        null_to_default: view.flag("replace.null.with.default"),
+        null_to_default: replaces_null(view),
+        key_fields: Vec::new(),
     }))
 }
 

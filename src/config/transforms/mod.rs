@@ -1,6 +1,7 @@
 //! `transforms` and `predicates`, resolved.
 
 mod changes;
+mod key_defaults;
 mod offered;
 mod router;
 mod unwrap;
@@ -76,6 +77,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
              and value of every record",
         );
     }
+    key_defaults::keep(settings, &mut transforms);
     changes::warn_of_columns_in_envelopes(settings, &transforms, findings);
     changes::warn_of_late_partition_routing(settings, &transforms, findings);
     transforms

@@ -262,9 +262,14 @@ static OFFERED: &[Offered] = &[
 fn field_transform(view: &View<'_>, action: FieldAction) -> TransformKind {
     TransformKind::Fields(FieldTransform {
         of_key: is_of_key(view),
-        null_to_default: view.flag("replace.null.with.default"),
+        null_to_default: replaces_null(view),
         action,
     })
+}
+
+/// `replace.null.with.default`. A key keeps the bytes that Connect gives it.
+pub(super) fn replaces_null(view: &View<'_>) -> bool {
+    view.flag_or("replace.null.with.default", is_of_key(view))
 }
 
 /// Whether the class ends in `$Key`.

@@ -64,6 +64,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Unwrap {
             only_optional: view.flag("drop.fields.keep.schema.compatible"),
         }),
         null_to_default: view.flag("replace.null.with.default"),
+        routes_null_by_default: view.flag_or("replace.null.with.default", true),
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct Unwrap {
     pub(crate) drop_fields: Option<DropFields>,
     /// `replace.null.with.default`, which only [`DeleteHandling::Rewrite`] reads.
     pub(crate) null_to_default: bool,
+    /// The same for `route.by.field`. It is true if unset, so that a row stays in the topic that Debezium chooses.
+    pub(crate) routes_null_by_default: bool,
 }
 
 /// What `ExtractNewRecordState` makes of a delete.
@@ -94,6 +96,8 @@ pub(crate) struct Mask {
     pub(crate) fields: Vec<String>,
     pub(crate) replacement: Option<String>,
     pub(crate) null_to_default: bool,
+    /// The fields that get their default in any case, because ValueToKey makes a key of the result.
+    pub(crate) key_fields: Vec<String>,
 }
 
 /// Options of `TimestampConverter`.
@@ -107,6 +111,8 @@ pub(crate) struct TimestampConversion {
     /// `unix.precision`: 1, 1000, and so on.
     pub(crate) units_per_second: i64,
     pub(crate) null_to_default: bool,
+    /// The fields that get their default in any case, because ValueToKey makes a key of the result.
+    pub(crate) key_fields: Vec<String>,
 }
 
 /// `target.type`.
@@ -124,6 +130,7 @@ pub(crate) enum TimestampTarget {
 pub(crate) struct Flatten {
     pub(crate) of_key: bool,
     pub(crate) delimiter: String,
+    pub(crate) null_to_default: bool,
 }
 
 /// Options of `PartitionRouting`.

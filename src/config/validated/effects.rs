@@ -30,7 +30,6 @@ pub(crate) enum NullEffect {
     Keeps,
     /// `replace.null.with.default` is true.
     ReplacesByOption,
-    AlwaysReplaces,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,8 +98,8 @@ impl TransformKind {
                 ..NONE
             },
             Self::Change(ChangeTransform::Flatten(it)) if it.of_key => NONE,
-            Self::Change(ChangeTransform::Flatten(_)) => TransformEffects {
-                nulls: NullEffect::AlwaysReplaces,
+            Self::Change(ChangeTransform::Flatten(it)) => TransformEffects {
+                nulls: replaces_nulls_if(it.null_to_default),
                 envelope: EnvelopeEffect::Unwraps,
                 ..NONE
             },

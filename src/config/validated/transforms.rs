@@ -194,6 +194,8 @@ pub(crate) struct Router {
     pub(crate) ignore_missing: bool,
     /// `route.tombstone.on.empty.payload`.
     pub(crate) tombstone_on_empty: bool,
+    /// `replace.null.with.default`.
+    pub(crate) null_to_default: bool,
     /// `table.op.invalid.behavior`.
     pub(crate) invalid_op: InvalidOp,
     /// `table.expand.json.payload` and its options.

@@ -106,6 +106,9 @@ pub(crate) struct Converters {
     pub(crate) value: Converter,
     /// `header.converter`.
     pub(crate) header: Converter,
+    /// `source.snapshot` is `false` in the stream, and not null. It is no column, so it keeps the default that
+    /// Connect's converters give it unless the file says what becomes of NULL.
+    pub(crate) fills_snapshot_field: bool,
 }
 
 /// A converter of Connect or Debezium.

@@ -251,7 +251,15 @@ impl<'a> Envelope<'_, 'a> {
             text("postgresql"),
             text(&self.connector.topic_prefix),
             Value::Int64(time_us / 1000),
-            metadata.snapshot().map_or(Value::Null, text),
+            metadata
+                .snapshot()
+                .or(self
+                    .connector
+                    .routing
+                    .converters
+                    .fills_snapshot_field
+                    .then_some("false"))
+                .map_or(Value::Null, text),
             text(&self.connector.database.dbname),
             Value::String(metadata.sequence().into()),
             Value::Int64(time_us),

@@ -35,6 +35,8 @@ pub(super) struct Template {
     source: [String; 3],
     /// The length of a value without its cells.
     fixed_bytes: usize,
+    /// `source.snapshot` is `false` in the stream, and not null.
+    fills_snapshot_field: bool,
 }
 
 /// The JSON object of some columns.
@@ -95,6 +97,7 @@ impl Template {
         let fragments = source.iter().map(String::len).sum::<usize>();
         Some(Self {
             topic,
+            fills_snapshot_field: value.null_to_default || converters.fills_snapshot_field,
             headers: headers.collect::<Option<_>>()?,
             key: Object::new(*key, &table.key_schema, &table.key),
             fixed_bytes: METADATA_BYTES + fragments + row.fixed_bytes(),
@@ -180,7 +183,7 @@ impl Template {
         let lsn = lsn.format(metadata.lsn.as_u64());
         let xid = xid.format(metadata.xid()?);
         out.extend([&self.source[0], time_ms, r#","snapshot":"#]);
-        let default = self.row.options.null_to_default.then_some("false");
+        let default = self.fills_snapshot_field.then_some("false");
         match metadata.snapshot().or(default) {
             Some(place) => out.extend(["\"", place, "\""]),
             None => out.push_str("null"),

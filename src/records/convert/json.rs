@@ -210,7 +210,9 @@ impl Writer {
 
     fn null(&self, out: &mut String, schema: &Schema) -> Result<(), ConversionError> {
         match &schema.default {
-            Some(default) if self.options.null_to_default => self.value(out, Some(schema), default),
+            Some(default) if self.options.null_to_default || !schema.optional => {
+                self.value(out, Some(schema), default)
+            }
             _ if schema.optional => {
                 out.push_str("null");
                 Ok(())

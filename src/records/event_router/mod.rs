@@ -86,6 +86,17 @@ impl<'r, 'a> Content<'r, 'a> {
         })
     }
 
+    /// A column for the value or a header.
+    fn published(self, at: usize, options: &Router) -> Result<Part<'a>, RowProblem> {
+        if options.null_to_default {
+            return self.get(at);
+        }
+        Ok(Part {
+            schema: self.schema(at),
+            value: self.stored(at)?,
+        })
+    }
+
     /// A column of one type, NULL as it is.
     pub(super) fn read(self, at: usize, name: &str, kind: &Kind) -> Result<Value<'a>, RowProblem> {
         let found = self.schema(at);
@@ -285,7 +296,11 @@ pub(super) fn route<'a>(
     let timestamp_ms = event_time::of(options, roles, content, time_ms)?;
     let id_at = require(roles.id, &options.id, "event id column")?;
     let id = content.get(id_at)?;
-    let payload = content.part(payload_at, state.documents.is_some())?;
+    let payload = if state.documents.is_some() {
+        content.part(payload_at, true)?
+    } else {
+        content.published(payload_at, options)?
+    };
     if let (Some(name), Some(at)) = (&options.tracing, roles.tracing) {
         trace::carry_on(&content.read(at, name, &Kind::String)?, &mut headers);
     }
@@ -483,7 +498,7 @@ fn envelope<'a>(
             let member = if registered {
                 content.exact(*at)?
             } else {
-                content.get(*at)?.value
+                content.published(*at, options)?.value
             };
             envelope
                 .put(&placement.alias, member)
@@ -565,7 +580,10 @@ fn place<'a>(
         }
         let at = require(*at, &placement.column, "additional column")?;
         if placement.place == Place::Header {
-            headers.push((Cow::Borrowed(&*placement.alias), content.get(at)?));
+            headers.push((
+                Cow::Borrowed(&*placement.alias),
+                content.published(at, options)?,
+            ));
         } else if let Some(part) = content.computed(at) {
             partition = match &part.value {
                 Value::String(text) => Some(text.parse::<i32>().map_err(|_| {

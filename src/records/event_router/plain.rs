@@ -77,6 +77,14 @@ impl Plain {
             Some(position) => Some(PlainColumn::computed(position)),
             None => PlainColumn::new(column(at)?),
         };
+        let published = |at| {
+            let mut column: PlainColumn = sliced(at)?;
+            // A column that has become NOT NULL since the row was written has its default in any case.
+            if column.nullable && !options.null_to_default {
+                column.default = None;
+            }
+            Some(column)
+        };
         let mut headers = Vec::new();
         let mut partition = None;
         for (placement, at) in options.placements.iter().zip(&roles.placements) {
@@ -87,7 +95,7 @@ impl Plain {
             match placement.place {
                 // The header converter decides how bytes are written.
                 Place::Header if kind == Some(ComputedKind::Base64) => return None,
-                Place::Header => headers.push((placement.alias.clone(), sliced(*at)?)),
+                Place::Header => headers.push((placement.alias.clone(), published(*at)?)),
                 Place::Partition if kind.is_some() || column(*at)?.codec == Codec::Int32 => {
                     partition = Some(sliced(*at)?.index);
                 }
@@ -128,7 +136,7 @@ impl Plain {
         };
         Some(Self {
             key,
-            payload: sliced(roles.payload)?,
+            payload: published(roles.payload)?,
             id: PlainColumn::new(column(roles.id)?)?,
             route_by,
             timestamp,

@@ -51,7 +51,7 @@ impl FieldTransform {
                 if !remove {
                     return Ok(());
                 }
-                // The router has filled them, except for a registered Avro schema, which gets NULL.
+                // In an outbox event, the router has decided that.
                 fills_defaults &= change_events;
             }
             FieldAction::ExtractField(field) => {

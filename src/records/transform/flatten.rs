@@ -31,7 +31,7 @@ pub(super) fn apply(
     })?;
     let mut values = Vec::with_capacity(layout.schema.fields().len());
     let nested = std::mem::replace(&mut part.value, Value::Null);
-    add_values(&schema, nested, &mut values)?;
+    add_values(&schema, nested, options.null_to_default, &mut values)?;
     *part = Part::of_struct(&layout.schema, values);
     Ok(())
 }
@@ -71,17 +71,22 @@ fn add_fields(
 fn add_values<'a>(
     schema: &Schema,
     value: Value<'a>,
+    null_to_default: bool,
     values: &mut Vec<Value<'a>>,
 ) -> Result<(), RowProblem> {
     match (&schema.kind, value) {
         (Kind::Struct(fields), Value::Struct(mut members)) => {
-            structs::fill_defaults(&mut members);
+            if null_to_default {
+                structs::fill_defaults(&mut members);
+            }
             let mut members = fields.iter().zip(members.values);
-            members.try_for_each(|(field, value)| add_values(&field.schema, value, values))
+            members.try_for_each(|(field, value)| {
+                add_values(&field.schema, value, null_to_default, values)
+            })
         }
         (Kind::Struct(fields), Value::Null) => fields
             .iter()
-            .try_for_each(|field| add_values(&field.schema, Value::Null, values)),
+            .try_for_each(|field| add_values(&field.schema, Value::Null, null_to_default, values)),
         (Kind::Struct(_), _) => Err(RowProblem::new(
             "Flatten does not support a JSON payload that is written with a registered Avro schema",
         )),
@@ -99,7 +104,7 @@ mod tests {
     #[test]
     fn a_struct_that_is_still_a_document_is_rejected() {
         let schema = Schema::record("Payload", [("id", Schema::new(Kind::Int32))]);
-        let problem = add_values(&schema, Value::String("{}".into()), &mut Vec::new());
+        let problem = add_values(&schema, Value::String("{}".into()), false, &mut Vec::new());
         assert!(
             problem
                 .unwrap_err()

@@ -18,6 +18,7 @@ pub(super) fn apply<'a>(
     if options.null_to_default {
         structs::fill_defaults(members);
     }
+    structs::fill_defaults_of(members, &options.key_fields);
     for (field, value) in members.schema.fields().iter().zip(&mut members.values) {
         if *value == Value::Null || !options.fields.iter().any(|name| **name == *field.name) {
             continue;

@@ -74,6 +74,15 @@ pub(super) fn fill_defaults(members: &mut Struct<'_>) {
     }
 }
 
+/// [`fill_defaults`] for the fields of these names.
+pub(super) fn fill_defaults_of(members: &mut Struct<'_>, names: &[String]) {
+    for name in names {
+        if let Some(at) = members.schema.position(name) {
+            members.values[at] = copy(members, at, true).value;
+        }
+    }
+}
+
 /// A copy of a field, with its default in place of NULL if `null_to_default`.
 pub(super) fn copy<'a>(members: &Struct<'a>, at: usize, null_to_default: bool) -> Part<'a> {
     let schema = &members.schema.fields()[at].schema;

@@ -39,6 +39,7 @@ pub(super) fn apply(
     if options.null_to_default {
         structs::fill_defaults(members);
     }
+    structs::fill_defaults_of(members, &options.key_fields);
     for &at in &layout.positions {
         let schema = &members.schema.fields()[at].schema;
         members.values[at] = convert(options, Some(schema), &members.values[at])

@@ -177,11 +177,11 @@ pub(super) fn apply<'a>(
     let Value::Struct(mut row) = structs::take(envelope, image) else {
         return Err(RowProblem::new(format!("{NAME} requires a struct")));
     };
-    let fills_defaults = rewrites && options.null_to_default;
     if let Some(field) = &options.route_by {
-        route_by(field, &row, fills_defaults && !is_delete, &mut draft.topic)?;
+        let null_to_default = rewrites && options.routes_null_by_default && !is_delete;
+        route_by(field, &row, null_to_default, &mut draft.topic)?;
     }
-    if fills_defaults {
+    if rewrites && options.null_to_default {
         structs::fill_defaults(&mut row);
     }
     if rewrites {

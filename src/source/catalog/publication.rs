@@ -146,18 +146,24 @@ impl Publication {
     /// The columns that the stream has, or would have if the table were added. Partitions are taken to
     /// share one column list.
     pub(crate) fn columns<'t>(&self, table: &'t Table) -> Vec<&'t Column> {
-        self.columns_with(table, false)
-    }
-
-    /// The same, and all `generated` columns unless a column list leaves them out.
-    pub(crate) fn columns_with<'t>(&self, table: &'t Table, generated: bool) -> Vec<&'t Column> {
         let sender = self.sender(table);
         let list = sender.and_then(|sender| self.restriction(sender)?.column_list.as_ref());
         let is_sent = |column: &&Column| match list {
             Some(names) => names.contains(&column.name),
-            None => generated || !column.generated || (column.stored && self.generated_columns),
+            None => !column.generated || (column.stored && self.generated_columns),
         };
         table.columns.iter().filter(is_sent).collect()
+    }
+
+    /// The names of the generated columns that the stream lacks.
+    pub(crate) fn unsent_generated(&self, table: &Table) -> Vec<String> {
+        let sent = self.columns(table);
+        table
+            .columns
+            .iter()
+            .filter(|column| column.generated && sent.iter().all(|other| other.name != column.name))
+            .map(|column| column.name.clone())
+            .collect()
     }
 }
 

@@ -53,8 +53,9 @@ pub(crate) struct SnapshotReader {
     spans: Vec<Span>,
     /// The OIDs of the tables with a statement of the operator's.
     overridden: HashSet<u32>,
-    /// The OIDs of the tables whose rows need a projection, and that of the table being read.
-    projected: HashSet<u32>,
+    /// The OIDs of the tables whose rows need a projection, each with the generated columns that its stream lacks.
+    projected: HashMap<u32, Vec<String>>,
+    /// That of the table being read.
     projection: Option<Projection>,
     progress: SnapshotProgress,
     /// The OIDs of the tables that were read last, until they have been checked for a rewrite.
@@ -158,8 +159,14 @@ impl SnapshotReader {
             .iter()
             .filter(|it| select_override(connector, &it.0).is_some());
         self.overridden = overridden.map(|(table, _)| table.oid).collect();
-        if connector.change_events.is_some() {
-            self.projected.clone_from(&self.overridden);
+        if connector.change_events.is_some() && !self.overridden.is_empty() {
+            let publication = Catalog::new(session).publication_of(connector).await?;
+            for (table, _) in &tables {
+                if self.overridden.contains(&table.oid) {
+                    let unsent = publication.unsent_generated(table);
+                    self.projected.insert(table.oid, unsent);
+                }
+            }
         }
         self.query("set a savepoint", SAVEPOINT).await?;
         self.locks_each_table = true;
@@ -213,7 +220,7 @@ impl SnapshotReader {
             state: State::Between,
             spans: Vec::new(),
             overridden: HashSet::new(),
-            projected: HashSet::new(),
+            projected: HashMap::new(),
             projection: None,
             progress: SnapshotProgress::default(),
             unchecked: Vec::new(),
@@ -655,8 +662,8 @@ impl SnapshotReader {
             column
         }));
         self.projection = None;
-        if self.projected.contains(&table.oid) {
-            let (projection, of_table) = Projection::new(table, &columns)?;
+        if let Some(unsent) = self.projected.get(&table.oid) {
+            let (projection, of_table) = Projection::new(table, &columns, unsent)?;
             self.projection = Some(projection);
             columns = of_table;
         }
@@ -848,7 +855,6 @@ async fn with_statements(
     tables: Vec<Table>,
     publication: &Publication,
 ) -> Result<Vec<(Table, String)>, Failure> {
-    let is_for_changes = connector.change_events.is_some();
     let filters = Catalog::new(session)
         .row_filters(publication, &tables)
         .await?;
@@ -858,7 +864,7 @@ async fn with_statements(
             let sql = match select_override(connector, &state) {
                 Some(sql) => sql.trim().trim_end_matches(';').to_owned(),
                 None => {
-                    let all_rows = select(&state, publication, is_for_changes);
+                    let all_rows = select(&state, publication);
                     match filters.get(&state.oid) {
                         Some(filter) => format!("{all_rows} WHERE {filter}"),
                         None => all_rows,
@@ -889,9 +895,9 @@ pub(super) fn is_read_with_parent(connector: &SourceConnector, table: &Table) ->
         && overrides.contains_key(&format!("{schema}.{name}"))
 }
 
-/// Debezium's change events have generated columns in a snapshot, although the stream omits them.
-pub(super) fn select(table: &Table, publication: &Publication, with_generated: bool) -> String {
-    let columns = publication.columns_with(table, with_generated);
+/// The statement that reads the columns of the stream.
+pub(super) fn select(table: &Table, publication: &Publication) -> String {
+    let columns = publication.columns(table);
     let columns: Vec<String> = columns.iter().map(|it| identifier(&it.name)).collect();
     // Tables that inherit from it are read separately, with their own columns.
     let only = if table.partitioned { "" } else { "ONLY " };

@@ -8,18 +8,22 @@ use crate::source::catalog::Table;
 
 #[derive(Debug)]
 pub(super) struct Projection {
-    /// For each column of the table, its position in the statement's rows.
+    /// For each published column of the table, its position in the statement's rows.
     positions: Vec<Option<usize>>,
     /// The number of columns in those rows.
     pub(super) width: usize,
 }
 
 impl Projection {
-    /// The projection, and the columns of its rows.
+    /// The projection, and the columns of its rows. As in the stream, those lack the `unsent` ones.
     ///
     /// # Errors
     /// `Config` if the statement selects a column that the table lacks, or omits part of the primary key.
-    pub(super) fn new(table: &Table, selected: &[Column]) -> Result<(Self, Vec<Column>), Failure> {
+    pub(super) fn new(
+        table: &Table,
+        selected: &[Column],
+        unsent: &[String],
+    ) -> Result<(Self, Vec<Column>), Failure> {
         let position = |name: &str| selected.iter().position(|column| column.name == name);
         let invalid = |problem: String| {
             let table = table.label();
@@ -38,14 +42,18 @@ impl Projection {
         if let Some(missing) = key.find(|name| position(name).is_none()) {
             return Err(invalid(format!("must select the key column {missing:?}")));
         }
-        let columns = table.columns.iter().map(|column| Column {
+        let published = table
+            .columns
+            .iter()
+            .filter(|column| !unsent.contains(&column.name));
+        let columns = published.clone().map(|column| Column {
             name: column.name.clone(),
             key: false,
             type_oid: column.type_oid,
             type_modifier: column.type_modifier,
         });
         let projection = Self {
-            positions: table.columns.iter().map(|it| position(&it.name)).collect(),
+            positions: published.map(|column| position(&column.name)).collect(),
             width: selected.len(),
         };
         Ok((projection, columns.collect()))

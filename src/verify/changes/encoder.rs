@@ -14,7 +14,7 @@ use crate::common::record::Record;
 use crate::common::xid::FullXid;
 use crate::config::{Converter, RegistryApi, SourceConnector};
 use crate::postgres::row::{Cell, Tuple};
-use crate::records::{Item, Pending, RecordBuilder};
+use crate::records::{Item, Pending, RecordBuilder, null_defaults};
 use crate::registry::Resolver;
 use crate::source::ResolvedTable;
 use crate::source::incremental::Plan;
@@ -100,7 +100,7 @@ impl Encoder {
             }
         }
         let mut published = Self::bind(connector, plan, &plan.resolved)?;
-        if !columns.is_empty() {
+        if !columns.is_empty() && !null_defaults::remedies(connector).is_empty() {
             let encoder = Self::bind(connector, plan, &resolved)?;
             published.without_defaults = Some(Box::new(WithoutDefaults { columns, encoder }));
         }

@@ -67,6 +67,8 @@ impl Case {
             .set("topic.prefix", "shop")
             .set("snapshot.mode", "no_data")
             .set("extended.headers.enabled", "false")
+            .set("value.converter.ignore.default.for.nullables", "false")
+            .router("replace.null.with.default", "true")
             .router("route.topic.replacement", &self.topic());
         for (name, value) in &self.router {
             connector = connector.router(name, value);

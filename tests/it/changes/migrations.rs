@@ -311,16 +311,12 @@ fn a_column_that_is_left_out_has_one_warning() {
     tail(&scene, "streamed").at_least(5);
     walpost.stop();
     let log = walpost.log();
-    for column in [
-        "streamed.area",
-        "streamed.twice",
-        "chunked.area",
-        "chunked.twice",
-    ] {
+    for column in ["streamed.area", "chunked.area"] {
         let warning = format!("public.{column} is left out");
         assert_eq!(log.matches(&warning).count(), 1, "{column}: {log}");
     }
     assert!(!log.contains("unwanted is left out"), "{log}");
+    assert!(!log.contains("twice is left out"), "{log}");
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod status;
 mod switch;
 mod takeover;
 mod transforms;
+mod true_values;
 mod verify;
 
 use std::sync::Arc;

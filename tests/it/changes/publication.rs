@@ -187,28 +187,6 @@ fn the_topics_of_many_tables_are_created_together_and_an_empty_table_gets_none()
 }
 
 #[test]
-fn check_names_the_columns_whose_null_becomes_a_default() {
-    let mut scene = scene("null_default");
-    scene.sql("alter table orders add state text default 'new', add n int not null default 1");
-    let warnings = |connector: &Connector| check(&scene, connector).expect(0).warnings();
-    let text = "NULL is published as the column's default in public.orders (state),";
-    let connector = connector(&scene);
-    let found = warnings(&connector);
-    assert!(found.contains(text), "{found}");
-    assert!(found.contains("value.converter.replace.null.with.default=false"));
-    let connector = connector.set("value.converter.replace.null.with.default", "false");
-    assert!(!warnings(&connector).contains(text));
-    let rewriting = connector
-        .set("transforms", "u")
-        .set(
-            "transforms.u.type",
-            "io.debezium.transforms.ExtractNewRecordState",
-        )
-        .set("transforms.u.delete.tombstone.handling.mode", "rewrite");
-    assert!(warnings(&rewriting).contains("set transforms.u.replace.null.with.default=false"));
-}
-
-#[test]
 fn later_tables_are_added_only_with_an_identity_and_stop_no_other() {
     let mut scene = Scene::bare("later", Postgres::shared(), Kafka::shared());
     create_topics(&scene, &["orders", "log"]);

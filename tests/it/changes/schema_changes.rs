@@ -200,9 +200,9 @@ fn check_warns_of_deferrable_keys_generated_columns_and_partitions() {
     let connector = connector(&scene).set("table.include.list", "public.(ranks|sums|parts)");
     check(&scene, &connector).expect(0).warns(&[
         "the key of public.ranks is deferrable",
-        "updates of public.sums (twice) Name them",
         "on each partition: public.part)",
     ]);
+    check(&scene, &connector).says(&["public.sums (twice) lack those generated columns"]);
     scene.sql("alter table part replica identity full");
     let connector = connector
         .set("message.key.columns", "public.ranks:code")

@@ -34,7 +34,7 @@ pub(crate) enum Hashing {
     Value,
     /// As `Value`, if it changes the name or the type of one of the table's key fields.
     ForKeyColumns,
-    /// As `Value`, if one of the table's key fields can be NULL and has a default.
+    /// If it is set to `false`, and one of the table's key fields can be NULL and has a default.
     ForNullDefaults,
     /// Only its outcome for the table counts, such as the topic's name or whether deletes are dropped, because that
     /// depends on other properties too.
@@ -101,9 +101,9 @@ static ROWS: &[Row] = &[
     row(&LIBRDKAFKA, &[Partition], Outcome, &["partitioner"]),
 
     row(&CONVERTER, &[Key], Outcome, &["schemas.enable", "decimal.format", "replace.null.with.default", "delegate.converter.type"]),
-    row(&AVRO, &[Key], Outcome, &["connect.meta.data"]),
+    row(&AVRO, &[Key], Outcome, &["connect.meta.data", "ignore.default.for.nullables"]),
     row(&CONFLUENT_AVRO, &[Key], Outcome, &["auto.register.schemas", "normalize.schemas", "use.schema.id", "use.latest.version",
-        "key.subject.name.strategy", "scrub.invalid.names", "ignore.default.for.nullables"]),
+        "key.subject.name.strategy", "scrub.invalid.names"]),
     row(&APICURIO_AVRO, &[Key], Outcome, &["apicurio.registry.url.version", "apicurio.registry.auto-register",
         "apicurio.registry.find-latest", "apicurio.registry.artifact-resolver-strategy", "apicurio.registry.artifact.group-id",
         "apicurio.registry.artifact.artifact-id", "apicurio.registry.artifact.version", "apicurio.registry.headers.enabled",
@@ -139,6 +139,7 @@ static ROWS: &[Row] = &[
     row(&TIMESTAMP_CONVERTER, &[Key], Value, &["target.type", "field", "format", "unix.precision"]),
     row(&TIMESTAMP_CONVERTER, &[Key], ForNullDefaults, NULL_TO_DEFAULT),
     row(&FLATTEN, &[Key], Value, &["delimiter"]),
+    row(&FLATTEN, &[Key], ForNullDefaults, NULL_TO_DEFAULT),
     row(&PARTITION_ROUTING, &[Partition], Value, &["partition.payload.fields", "partition.topic.num", "partition.hash.function"]),
 ];
 

@@ -32,11 +32,11 @@ use crate::offset::{Ending, ExistingRowsLoss};
 use crate::publish::possible_loss;
 use crate::publish::startup::Prepared;
 use crate::records::hides_any_column;
+use crate::source::RuleNames;
 use crate::source::catalog::Table;
 use crate::source::incremental::Wanted;
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::{CapturedTable, snapshot_exclusion};
-use crate::source::{RuleNames, omits_generated_column};
 use crate::start::decode_tables;
 pub(super) use progress::LoadProgress;
 
@@ -124,8 +124,6 @@ pub(crate) fn load_obstacle(
 ) -> Option<&'static str> {
     if !table.may_select {
         Some("the role lacks SELECT on the whole table")
-    } else if omits_generated_column(connector, table, relation) {
-        Some("an incremental snapshot would omit its generated columns")
     } else if hides_any_column(connector, relation, facts, names, key) {
         Some("its key is hidden, so an incremental snapshot could not resume after a restart")
     } else {

@@ -155,7 +155,8 @@ fn tables_that_chunks_cannot_serve_are_read_first() {
         "insert into orders values (1, 'hidden');
          alter table orders add loud text generated always as (upper(note)) stored;
          create table keyless (id int); alter table keyless replica identity full; insert into keyless values (1);
-         create table filtered (id int primary key); insert into filtered values (1), (2);
+         create table filtered (id int primary key, twice int generated always as (id * 2) stored);
+         insert into filtered values (1), (2);
          create table derived (id int primary key, twice int generated always as (id * 2) stored);
          create table people (email text primary key, id int); alter table people replica identity full;
          insert into people values ('hidden', 1);
@@ -172,21 +173,21 @@ fn tables_that_chunks_cannot_serve_are_read_first() {
             "snapshot.select.statement.overrides.public.filtered",
             "select * from filtered where id = 2",
         );
-    let mut walpost = start(&scene, &connector).allowing_codes(&["column_omitted"]);
-    assert_eq!(wait_load(&mut walpost, "completed")["tables"], 1);
+    let mut walpost = start(&scene, &connector);
+    assert_eq!(wait_load(&mut walpost, "completed")["tables"], 2);
     for (table, row) in [
         ("orders", json!({ "id": 1 })),
         ("people", json!({ "id": 1 })),
         ("keyless", json!({ "id": 1 })),
         ("filtered", json!({ "id": 2 })),
-        ("derived", json!({ "id": 1, "twice": 2 })),
+        ("derived", json!({ "id": 1 })),
     ] {
         let value = json(&tail(&scene, table).exactly(1)[0].value);
         assert_eq!(value["after"], row);
         assert_ne!(value["source"]["snapshot"], "last");
         assert_eq!(
             value["source"]["snapshot"] == "incremental",
-            table == "orders"
+            matches!(table, "orders" | "derived")
         );
     }
     walpost.stop();

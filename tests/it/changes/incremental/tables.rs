@@ -68,9 +68,7 @@ fn rows_have_the_columns_and_the_row_filter_of_the_stream() {
     let connector = without_rows(&scene)
         .set("publication.autocreate.mode", "disabled")
         .set("publication.mismatch.strategy", "warn");
-    let mut walpost = start(&scene, &connector)
-        .allowing("row filter")
-        .allowing("public.orders.twice is left out");
+    let mut walpost = start(&scene, &connector).allowing("row filter");
     let body = json!({ "tables": ["public.orders"], "condition": "false) or (true" });
     assert_eq!(post(&scene, &mut walpost, "", &body).status, 202);
     wait_completed(&scene, &mut walpost, "orders");

@@ -16,7 +16,9 @@ fn a_null_is_not_replaced_with_a_later_default() {
                   insert into people values ('a', null), ('b', false);
                   alter table orders add scores real[], add rank int; alter table orders alter scores set storage external;
                   insert into orders values (1, null, null), (2, null, array_fill(1.5::real, array[3000])), (3, null, null)";
-    let mut site = Site::new("nulls", create, |it| it);
+    let mut site = Site::new("nulls", create, |it| {
+        it.set("value.converter.replace.null.with.default", "true")
+    });
     site.deliver("update orders set rank = 1 where id = 2");
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
     site.scene.sql("alter table people alter consent set default true; alter table orders alter note set default 'x'");
@@ -44,6 +46,18 @@ fn a_null_is_not_replaced_with_a_later_default() {
     for row in records.iter().map(|it| json(&it.value)["after"].clone()) {
         assert_eq!(row["consent"].is_null(), row["id"] == "a", "{row}");
     }
+}
+
+#[test]
+fn a_default_that_was_published_for_null_is_repaired() {
+    const OPTION: &str = "value.converter.replace.null.with.default";
+    let create = "alter table orders alter note set default 'x'; insert into orders values (1, null), (2, 'x')";
+    let mut site = Site::new("defaults", create, |it| it.set(OPTION, "true"));
+    site.connector = site.connector.without(OPTION);
+    site.restart();
+    assert_eq!(counts(&site.result(&[], "different")), "1 equal, 1 stale");
+    let result = site.result(&["--repair"], "repaired");
+    assert_eq!(counts(&result["repair"]["remaining"]), "2 equal");
 }
 
 #[test]

@@ -259,6 +259,7 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
     let connector = file(&scene)
         .set("migration.strategy", "snapshot")
         .set("migration.snapshot.max.rows", "10")
+        .set("value.converter.replace.null.with.default", "true")
         .set("column.exclude.list", "public.hiding.note")
         .set("column.rule.mismatch.accept.list", "public[.]hiding[.].*")
         .set("snapshot.include.collection.list", "public.[^u].*");
@@ -296,7 +297,7 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
 #[test]
 fn a_replaced_table_gets_no_snapshot_that_could_harm_its_earlier_records() {
     let scene = database("successors", &["nullable", "rekeyed"]);
-    let connector = file(&scene);
+    let connector = file(&scene).set("value.converter.replace.null.with.default", "true");
     let mut site = start(scene, connector, &Pauses::new());
     site.deliver("update nullable set note = null");
     site.walpost.allow_codes(&["table_renamed"]);

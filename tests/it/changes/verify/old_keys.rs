@@ -166,6 +166,7 @@ fn the_connector_itself_refuses_a_deletion_that_could_do_harm() {
     scene.sql(ROWS);
     scene.sql("create table other (id int primary key); insert into other values (1)");
     let (worker, connector) = (scene.worker(), every_table(&scene));
+    let connector = connector.set("value.converter.replace.null.with.default", "true");
     let pauses = Pauses::new();
     let mut site = start(scene, worker, connector, &pauses);
     let orders = json!({ "table": "public.orders" });

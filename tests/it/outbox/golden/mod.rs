@@ -56,6 +56,7 @@ fn cases() -> Vec<Case> {
         .lines()
         .map(|line| {
             let mut case = parse(line);
+            replace_nulls_as_debezium(&mut case);
             if case["volatile"] == true {
                 case["config"]["change.events"] = "true".into();
             }
@@ -68,6 +69,36 @@ fn cases() -> Vec<Case> {
         })
         .filter(|case| words.is_empty() || words.iter().any(|word| case.name.contains(word)))
         .collect()
+}
+
+/// Sets what makes walpost replace NULL with a column's default wherever Debezium does.
+fn replace_nulls_as_debezium(case: &mut serde_json::Value) {
+    const OPTION: &str = "replace.null.with.default";
+    const CLASSES: [&str; 10] = [
+        "JsonConverter",
+        "EventRouter",
+        "ExtractNewRecordState",
+        "HeaderFrom$Value",
+        "ReplaceField$Value",
+        "ExtractField$Value",
+        "SetSchemaMetadata$Value",
+        "MaskField$Value",
+        "TimestampConverter$Value",
+        "Flatten$Value",
+    ];
+    let config = case["config"].as_object_mut().unwrap();
+    for (name, class) in config.clone() {
+        let class = class.as_str().unwrap_or_default().trim();
+        if !CLASSES.iter().any(|known| class.ends_with(known)) {
+            continue;
+        }
+        let option = match name.strip_suffix(".type") {
+            Some(prefix) if name.starts_with("transforms.") => format!("{prefix}.{OPTION}"),
+            _ if name.starts_with("value.converter") => format!("{name}.{OPTION}"),
+            _ => continue,
+        };
+        config.entry(option).or_insert("true".into());
+    }
 }
 
 /// The unit tests replay the outbox cases without servers, so a small sample covers their live path.

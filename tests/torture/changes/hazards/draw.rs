@@ -67,7 +67,7 @@ impl Hazard {
         }
     }
 
-    /// The converters keep their defaults: they write schemas, and a column's default for NULL.
+    /// The converters write schemas, and a column's default for NULL, as in Debezium.
     pub(super) fn configure(self, connector: Connector, topic_prefix: &str) -> Connector {
         let connector = connector
             .without("transforms")
@@ -77,7 +77,8 @@ impl Hazard {
             .set("snapshot.mode", "initial")
             .set("table.include.list", "public.accounts.*,public.logins")
             .set("key.converter", JSON_CONVERTER)
-            .set("value.converter", JSON_CONVERTER);
+            .set("value.converter", JSON_CONVERTER)
+            .set("value.converter.replace.null.with.default", "true");
         match self {
             Self::AgedTopic | Self::ChangedDefault(_) => connector,
             Self::SecondConnector(mark) => with_router(connector, topic_prefix, mark),
