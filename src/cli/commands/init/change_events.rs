@@ -406,14 +406,10 @@ fn properties(name: &str, tables: &[Table], schemas: &Schemas) -> Pairs {
         ("decimal.handling.mode", "string"),
         ("time.precision.mode", "isostring"),
         ("interval.handling.mode", "string"),
-        ("include.unknown.datatypes", "true"),
-        ("migration.strategy", "snapshot"),
         ("key.converter", JSON_CONVERTER),
         ("key.converter.schemas.enable", "false"),
-        ("key.converter.replace.null.with.default", "false"),
         ("value.converter", JSON_CONVERTER),
         ("value.converter.schemas.enable", "false"),
-        ("value.converter.replace.null.with.default", "false"),
     ];
     Vec::from(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
 }
