@@ -30,6 +30,7 @@ mod surprises;
 mod table_findings;
 mod tasks;
 mod timer;
+mod unseen_columns;
 
 pub(crate) use context::SourceMemory;
 pub(crate) use incremental::load_obstacle;

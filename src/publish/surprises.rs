@@ -18,9 +18,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
-use crate::records::{
-    ChangeColumns, UnchangedToast, replaces_keys, route_table, unknown_type_remedy,
-};
+use crate::records::{ChangeColumns, UnchangedToast, replaces_keys, route_table};
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
     Catalog, IdentityConflict, LastListing, SelectedTables, TableRouting, full_identity_conflict,
@@ -167,8 +165,6 @@ enum Surprise {
     RootIdentity,
     DeferrableKey,
     Generated,
-    /// With the remedy.
-    UnknownType(&'static str),
     Toast(UnchangedToast),
     /// The table has rows, but no value is stored out of line.
     FutureToast(UnchangedToast),
@@ -208,14 +204,7 @@ fn surprises<'c>(
         };
         omitted.entry(surprise).or_default().push(name);
     }
-    let unknown = columns.unknown.iter().map(String::as_str).collect();
-    let mut found = vec![
-        (Surprise::KeyOutsideIdentity, key),
-        (
-            Surprise::UnknownType(unknown_type_remedy(connector)),
-            unknown,
-        ),
-    ];
+    let mut found = vec![(Surprise::KeyOutsideIdentity, key)];
     found.extend(omitted);
     found.retain(|(_, names)| !names.is_empty());
     if columns.key.is_empty() {
@@ -281,10 +270,6 @@ impl Surprise {
                      stored ones"
                 ));
             }
-            Self::UnknownType(remedy) => Diagnostic::new(format!(
-                "columns of unknown types are left out of the change events of {tables}"
-            ))
-            .detail(format!("For each, {remedy}.")),
             Self::Toast(UnchangedToast::Placeholder) => Diagnostic::new(format!(
                 "an update that leaves a TOAST value (above about 2 kB) unchanged has \
                  unavailable.value.placeholder instead of it in {tables}"

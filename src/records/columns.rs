@@ -10,11 +10,11 @@ use super::problem::RowProblem;
 use super::schema::{Field, Kind, Schema};
 use super::types::{Codec, Measure, Unconvertible, ValueSource};
 use super::value::{Struct, Value, fits};
-use super::{Replaced, defaults, java, names, types};
+use super::{Replaced, defaults, java, names, route_table, types};
 use crate::config::{FailureMode, Pattern, SourceConnector, ValueOptions};
 use crate::postgres::row::{Cell, Tuple};
-use crate::source::ColumnRule;
 use crate::source::row::{ColumnFacts, PgTypeKind, Relation, TableFacts};
+use crate::source::{ColumnRule, TableRouting};
 
 /// A table.
 #[derive(Debug)]
@@ -111,6 +111,11 @@ impl Table {
             &relation.table,
         );
         let name = format!("{}.{}", relation.schema, relation.table);
+        let has_change_events = connector.change_events.is_some()
+            && matches!(
+                route_table(connector, &relation.schema, &relation.table),
+                TableRouting::ChangeEvents(_)
+            );
         let mut columns = Vec::new();
         let mut key = Vec::new();
         let mut shown = Vec::new();
@@ -122,6 +127,7 @@ impl Table {
                 name: &described.name,
                 modifier: described.type_modifier,
                 facts,
+                has_change_events,
             };
             if let Some(place) = facts.key {
                 key.extend(source.column(connector, None).map(|column| (place, column)));
@@ -216,6 +222,7 @@ struct Candidate<'s> {
     name: &'s str,
     modifier: i32,
     facts: &'s ColumnFacts,
+    has_change_events: bool,
 }
 
 impl Candidate<'_> {
@@ -228,7 +235,13 @@ impl Candidate<'_> {
         let options: &ValueOptions = &connector.routing.values;
         let pg_type = &*self.facts.pg_type;
         let measure = Measure::of(pg_type, self.modifier);
-        let (mut schema, codec) = types::describe(pg_type, measure, options)?;
+        // A mask hides only character types, so a masked column of an unknown type stays out.
+        let has_mask = rule.is_some_and(|rule| rule.mask.is_some());
+        let (mut schema, codec) = if self.has_change_events && !has_mask {
+            types::describe_for_changes(pg_type, measure, options)?
+        } else {
+            types::describe(pg_type, measure, options)?
+        };
         let mapping = match rule {
             Some(rule) => self.map(&mut schema, measure, connector, rule),
             None => Mapping::None,

@@ -52,7 +52,7 @@ use std::sync::Arc;
 pub(crate) use bound::KeyAndRoute;
 pub(crate) use changes::{
     ChangeRecords, KeyOverlap, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal,
-    hides_any_column, record_shape, replaces_keys, shares_keys,
+    hides_any_column, record_shape, replaces_keys, shares_keys, unknown_columns,
 };
 pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]
@@ -62,7 +62,7 @@ pub(crate) use event_router::id_header;
 pub(crate) use expand::Form;
 pub(crate) use exposed::{ExposedColumn, exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
-pub(crate) use omitted::{incomplete_key, omission_warnings, unknown_type_remedy};
+pub(crate) use omitted::{incomplete_key, omission_warnings};
 pub(crate) use poison::{Poison, PoisonCause};
 pub(crate) use shared_topics::{shared_default_topics, shared_topics};
 pub(crate) use table_router::{

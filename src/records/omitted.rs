@@ -54,9 +54,9 @@ pub(super) fn key_problem(
     Some(RowProblem::column(&column.name, reason))
 }
 
-/// What to do about a column that is left out for its type.
-pub(crate) fn unknown_type_remedy(connector: &SourceConnector) -> &'static str {
-    if connector.routing.values.include_unknown {
+/// What to do about a column of an outbox that is left out for its type.
+fn unknown_type_remedy(connector: &SourceConnector) -> &'static str {
+    if connector.routing.values.include_unknown == Some(true) {
         "include.unknown.datatypes does not cover such an array, so change its type, or name it in \
          column.exclude.list"
     } else {
@@ -83,7 +83,7 @@ pub(crate) fn omission_warnings(
     let columns = relation.columns.iter().zip(&resolved.facts.columns);
     for (index, ((column, facts), rule)) in columns.zip(&resolved.rules).enumerate() {
         let is_published = table.columns.iter().any(|it| it.index == index);
-        if rule.is_shown && !is_published && is_wanted(&column.name) {
+        if rule.is_shown && !is_published && !has_change_events && is_wanted(&column.name) {
             let text = format!(
                 "column {label}.{} is left out, because its type {} is not supported; {}",
                 column.name,

@@ -85,8 +85,6 @@ pub(crate) struct ChangeColumns {
     pub(crate) key: Vec<String>,
     /// The columns of the value, unless they are masked.
     pub(crate) unchanged: Vec<(String, UnchangedToast)>,
-    /// Left out, because their type has no Connect schema.
-    pub(crate) unknown: Vec<String>,
 }
 
 impl ChangeColumns {
@@ -106,14 +104,6 @@ impl ChangeColumns {
             columns.map(|column| column.name.clone()).collect()
         };
         let key = names(&table.key);
-        let value = names(&table.columns);
-        let unknown = relation
-            .columns
-            .iter()
-            .zip(rules)
-            .filter(|(column, rule)| rule.is_shown && !value.contains(&column.name))
-            .map(|(column, _)| column.name.clone())
-            .collect();
         let placeholder = &connector.routing.values.unavailable_placeholder;
         let unchanged = table.columns.iter().filter_map(|column| {
             let name = relation.columns.get(column.index)?.name.clone();
@@ -122,7 +112,6 @@ impl ChangeColumns {
         Some(Self {
             key,
             unchanged: unchanged.collect(),
-            unknown,
         })
     }
 }

@@ -232,6 +232,8 @@ log_codes! {
     ColumnMissing = "column_missing", "table-changes.md#rename-or-drop-a-column";
     /// A column is left out of the records, because of its type or because it is generated.
     ColumnOmitted = "column_omitted", "missing-event.md#a-column-is-missing";
+    /// The connector stops before publishing a column of an unknown type that earlier records lacked.
+    ColumnUnseen = "column_unseen", "missing-event.md#a-column-is-missing";
     /// The connector stops before publishing a hidden value.
     ColumnRuleMismatch = "column_rule_mismatch", "hide-columns.md#stop-before-a-hidden-value";
     /// A column is published although a rule means to hide it.

@@ -37,7 +37,9 @@ pub(super) fn read(view: &View<'_>) -> ValueOptions {
             _ => HstoreMode::Json,
         },
         money_fraction_digits: view.number("money.fraction.digits"),
-        include_unknown: view.flag("include.unknown.datatypes"),
+        include_unknown: view
+            .optional("include.unknown.datatypes")
+            .map(|_| view.flag("include.unknown.datatypes")),
         unavailable_placeholder: bytes(view.text("unavailable.value.placeholder")),
         converting_failure: match view.choice("event.converting.failure.handling.mode") {
             "warn" => FailureMode::Warn,

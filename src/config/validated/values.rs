@@ -15,8 +15,8 @@ pub(crate) struct ValueOptions {
     pub(crate) hstore: HstoreMode,
     /// `money.fraction.digits`.
     pub(crate) money_fraction_digits: u16,
-    /// `include.unknown.datatypes`.
-    pub(crate) include_unknown: bool,
+    /// `include.unknown.datatypes`, if the file sets it.
+    pub(crate) include_unknown: Option<bool>,
     /// `unavailable.value.placeholder`, the bytes behind `hex:` where it begins like that.
     pub(crate) unavailable_placeholder: Vec<u8>,
     /// `event.converting.failure.handling.mode`.

@@ -9,6 +9,7 @@ use super::ownership;
 use super::startup::probes::{late_tables_of, plan_with_probes};
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
 use super::table_findings::TableFindings;
+use super::unseen_columns::TypeReview;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
@@ -109,6 +110,7 @@ pub(crate) async fn check_startup(
             }
             connector = follow_outboxes(&connector, route_table, found.renamed);
         }
+        Box::pin(check_unseen_columns(&session, &connector, facts, checks)).await;
     }
     if let Some(Ok(gatherer)) = &mut gathering {
         let checked = gatherer.run_through(Step::Wal, &connector);
@@ -273,6 +275,26 @@ async fn verify_names(
         .await?
         .and_then(|it| it.stop_at_start(connector));
     stop.map_or(Ok(()), Err)
+}
+
+/// Fails if a start would stop at a column of an unknown type that earlier records lacked.
+async fn check_unseen_columns(
+    session: &Session,
+    connector: &SourceConnector,
+    facts: &StartupFacts,
+    checks: &mut Checks,
+) {
+    let known = known_in(facts);
+    let has_offset = facts.stored.is_some();
+    let position = facts.server.wal_position;
+    match TypeReview::read(session, connector, &known, has_offset, position).await {
+        Ok(TypeReview::Passed(_)) => {}
+        Ok(TypeReview::Stopped(failure)) => checks.add(Subject::Records, Outcome::Failed(failure)),
+        Err(failure) => {
+            let text = failure.diagnostic().within("columns of unknown types");
+            checks.add(Subject::Records, Outcome::not_checked(text));
+        }
+    }
 }
 
 async fn check_names(session: &Session, connector: &SourceConnector, checks: &mut Checks) {

@@ -6,14 +6,16 @@ use tracing::info;
 
 use super::findings::log_findings;
 use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{HiddenNames, Offset, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::publish::startup::Prepared;
+use crate::publish::unseen_columns::TypeReview;
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{
-    CapturedTables, KnownTables, LastListing, StreamedCauses, captured_tables, compare_at_start,
-    snapshot_exclusion,
+    AllTypes, CapturedTables, KnownTables, LastListing, StreamedCauses, captured_tables,
+    compare_at_start, snapshot_exclusion,
 };
 use crate::start::decode_tables;
 
@@ -47,6 +49,9 @@ pub(in crate::publish) async fn adopt_tables(
     let mut comparison = compare_at_start(connector, load(&ready.store), names, &tables);
     if replaces || !tables.tables.is_empty() || !comparison.losses.is_empty() {
         let mut known = comparison.known;
+        known
+            .all_types
+            .clone_from(&ready.pipeline.hidden.unseen.all_types);
         if start == StreamStart::Snapshot {
             comparison.findings.omit_unsent_rows();
         }
@@ -77,6 +82,28 @@ pub(in crate::publish) async fn adopt_tables(
         save(&ready.store, &known);
     }
     Ok(comparison.losses.iter().map(|loss| loss.sender).collect())
+}
+
+/// Fails if a published table would gain a column of an unknown type. Otherwise returns what the next offset says of
+/// those types. `position` is the end of the WAL. Call this before anything is published or created.
+pub(in crate::publish) async fn adopt_types(
+    session: &Session,
+    connector: &SourceConnector,
+    store: &OffsetStore,
+    position: Lsn,
+) -> Result<Option<AllTypes>, Failure> {
+    let mut known = load(store);
+    let has_offset = store.loaded_position().is_some();
+    let all_types = match TypeReview::read(session, connector, &known, has_offset, position).await?
+    {
+        TypeReview::Passed(all_types) => all_types,
+        TypeReview::Stopped(failure) => return Err(failure),
+    };
+    if known.all_types != all_types {
+        known.all_types.clone_from(&all_types);
+        save(store, &known);
+    }
+    Ok(all_types)
 }
 
 /// After a change of `publication.name`, records the unchanged tables as needing no snapshot. Call this before streaming

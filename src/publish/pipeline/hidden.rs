@@ -14,6 +14,7 @@ use crate::offset::OffsetStore;
 use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::publish::tasks::publication::TableLog;
+use crate::publish::unseen_columns::UnseenColumns;
 use crate::records::{ExposedColumn, exposed_columns, route_table, verify_hidden};
 use crate::source::row::{Change, Event, Operation, Relation};
 use crate::source::tables::{NameGuard, SeenTable};
@@ -23,6 +24,7 @@ pub(in crate::publish) struct HiddenColumns {
     connector: Arc<SourceConnector>,
     log: TableLog,
     pub(in crate::publish) guard: Arc<NameGuard>,
+    pub(in crate::publish) unseen: UnseenColumns,
     /// By OID, the tables whose next row needs a check.
     watched: FastMap<u32, Watch>,
     /// The last event that was read has stopped the connector, and was not published.
@@ -43,6 +45,7 @@ impl HiddenColumns {
             guard: Arc::new(NameGuard::new(Arc::clone(&connector), route_table, store)),
             connector,
             log: context.table_log.clone(),
+            unseen: UnseenColumns::default(),
             watched: FastMap::default(),
             has_stopped: false,
         }
@@ -54,6 +57,7 @@ impl HiddenColumns {
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<(), Failure> {
+        self.unseen.bind(&self.connector, relation, table);
         self.watched.remove(&relation.oid);
         if let Some(mut seen) = self.guard.see(relation.oid, relation, table) {
             Box::pin(self.guard.look_up_filter(session, &mut seen)).await?;
@@ -66,6 +70,10 @@ impl HiddenColumns {
 
     /// Fails if `event` is a row that must not be published.
     pub(super) fn on_event(&mut self, event: &Event<'_>) -> Result<(), Failure> {
+        if let Err(failure) = self.unseen.verify(event) {
+            self.has_stopped = true;
+            return Err(failure);
+        }
         if self.watched.is_empty() {
             return Ok(());
         }
@@ -110,6 +118,8 @@ impl HiddenColumns {
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<(), Failure> {
+        self.unseen
+            .verify_chunks(&self.connector, oid, relation, table)?;
         let Some(seen) = self.guard.see(oid, relation, table) else {
             return Ok(());
         };

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
-use super::incremental::stored_listing;
+use super::incremental::{adopt_types, stored_listing};
 use super::observers::EventObserver;
 use super::pipeline::Pipeline;
 use super::stream::RunningStream;
@@ -131,12 +131,21 @@ impl Prepared {
         let connector = Arc::new(look_up_names(context, learned, catalog).await?);
         let earlier = stored_listing(&opened.store);
         let review = Box::pin(Review::read(catalog, &connector, route_table, &earlier)).await?;
+        let position = facts.server.wal_position;
+        let all_types = Box::pin(adopt_types(
+            &opened.session,
+            &connector,
+            &opened.store,
+            position,
+        ))
+        .await?;
         claim.wait.stop_waiting();
         record_plan(context, &opened.store, &facts, plan);
         let store = Arc::new(opened.store);
         let late_tables = context.late_tables(&connector, facts.server.version);
         let observer = EventObserver::new(context, late_tables.clone());
-        let pipeline = Pipeline::new(context, learned, producer, Arc::clone(&store), observer);
+        let mut pipeline = Pipeline::new(context, learned, producer, Arc::clone(&store), observer);
+        pipeline.hidden.unseen.all_types = all_types;
         if let Some(review) = review {
             Box::pin(pipeline.hidden.guard.start(&opened.session, review)).await?;
         }

@@ -15,6 +15,7 @@ mod template;
 #[cfg(target_os = "linux")]
 mod tests;
 mod unavailable;
+mod unknown_types;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -31,6 +32,7 @@ pub(crate) use layout::{KeyPart, ValueLayout};
 pub(crate) use shape::{hides_any_column, record_shape};
 use template::Template;
 pub(super) use unavailable::ToastGaps;
+pub(crate) use unknown_types::unknown_columns;
 
 use super::bound::BoundTable;
 use super::columns::{BoundColumn, Row, Table};

@@ -30,10 +30,40 @@ pub(in crate::records) fn describe(
     known.or_else(|| opaque(pg_type, options))
 }
 
-fn opaque(pg_type: &PgType, options: &ValueOptions) -> Option<Described> {
-    if !options.include_unknown {
-        return None;
+/// [`describe`] for change events, which lack a column only if the file says so.
+pub(in crate::records) fn describe_for_changes(
+    pg_type: &PgType,
+    measure: Measure,
+    options: &ValueOptions,
+) -> Option<Described> {
+    let described = describe(pg_type, measure, options);
+    if described.is_some() || options.include_unknown == Some(false) {
+        return described;
     }
+    let pg_type = root(pg_type);
+    let PgTypeKind::Array(element) = &pg_type.kind else {
+        return Some(text_as_bytes(pg_type, options));
+    };
+    let (item, codec) = match &element.kind {
+        PgTypeKind::Base => {
+            base(element, measure, options).unwrap_or_else(|| text_as_bytes(element, options))
+        }
+        PgTypeKind::Domain(..) if root(element).name == "box" => {
+            text_as_bytes(root(element), options)
+        }
+        _ => text_as_bytes(element, options),
+    };
+    Some((
+        Schema::new(Kind::Array(Arc::new(item.or_null()))),
+        Codec::Array(Box::new(codec)),
+    ))
+}
+
+fn opaque(pg_type: &PgType, options: &ValueOptions) -> Option<Described> {
+    (options.include_unknown == Some(true)).then(|| text_as_bytes(pg_type, options))
+}
+
+fn text_as_bytes(pg_type: &PgType, options: &ValueOptions) -> Described {
     let shape = pg_type.schema == "pg_catalog"
         && matches!(
             pg_type.name.as_str(),
@@ -44,7 +74,7 @@ fn opaque(pg_type: &PgType, options: &ValueOptions) -> Option<Described> {
     } else {
         Codec::Opaque(options.binary)
     };
-    Some((binary_schema(options.binary), codec))
+    (binary_schema(options.binary), codec)
 }
 
 fn enumeration(labels: &[String]) -> Described {

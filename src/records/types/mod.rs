@@ -15,7 +15,7 @@ mod pgvector;
 mod postgis;
 
 pub(super) use binary::present as present_binary;
-pub(super) use describe::{binary_schema, describe};
+pub(super) use describe::{binary_schema, describe, describe_for_changes};
 pub(super) use measure::{Measure, root};
 
 use crate::config::{BinaryMode, DecimalMode, HstoreMode, IntervalMode, TimeMode};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Codec, Measure, ValueSource, describe};
+use super::{Codec, Measure, ValueSource, describe, describe_for_changes};
 use crate::config::{
     BinaryMode, DecimalMode, FailureMode, HstoreMode, IntervalMode, NameAdjustment, TimeMode,
     ValueOptions,
@@ -19,7 +19,7 @@ fn options() -> ValueOptions {
         interval: IntervalMode::Numeric,
         hstore: HstoreMode::Json,
         money_fraction_digits: 2,
-        include_unknown: false,
+        include_unknown: None,
         unavailable_placeholder: b"gone".to_vec(),
         converting_failure: FailureMode::Fail,
         schema_names: NameAdjustment::None,
@@ -105,7 +105,7 @@ fn an_integer_vector_has_its_elements() {
 #[test]
 fn an_array_of_a_domain_over_box_is_read_like_an_array_of_boxes() {
     let options = ValueOptions {
-        include_unknown: true,
+        include_unknown: Some(true),
         ..options()
     };
     let codec = |element| {
@@ -133,6 +133,37 @@ fn some_types_are_not_seen() {
         }),
     ] {
         assert!(described(&pg_type, -1).is_none(), "{}", pg_type.name);
+    }
+}
+
+#[test]
+fn change_events_lack_a_type_only_if_the_file_says_so() {
+    for (pg_type, text) in [
+        (base("pg_lsn"), "0/1"),
+        (array(base("interval")), "{\"1 day\",NULL}"),
+        (array(base("money")), "{$1.50,NULL}"),
+        (array(base("name")), "{a,NULL}"),
+        (array(base("varbit")), "{101,NULL}"),
+        (array(base("xml")), "{<a/>,NULL}"),
+        (array(base("point")), "{\"(1,2)\",NULL}"),
+        (array(base("refcursor")), "{a,NULL}"),
+    ] {
+        for include_unknown in [None, Some(true), Some(false)] {
+            let options = ValueOptions {
+                include_unknown,
+                ..options()
+            };
+            let described = describe_for_changes(&pg_type, Measure::of(&pg_type, -1), &options);
+            assert_eq!(described.is_none(), include_unknown == Some(false));
+            if let Some((schema, codec)) = described {
+                let schema = Arc::new(schema);
+                let decoded = codec.decode(&schema, text, ValueSource::Stream);
+                assert!(
+                    decoded.is_ok_and(|decoded| !decoded.lost && fits(&schema, &decoded.value)),
+                    "{text}"
+                );
+            }
+        }
     }
 }
 

@@ -25,6 +25,7 @@ pub(crate) use comparison::{
 };
 pub(crate) use detached::KnownPartitions;
 pub(crate) use known::KnownTables;
+pub(crate) use known::all_types::{AllTypes, PartlyPublished};
 pub(crate) use known::layouts::LayoutEffect;
 pub(crate) use known::marks::StreamedCauses;
 pub(crate) use known::published::{PublishedTable, PublishedTables};

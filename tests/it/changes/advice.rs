@@ -68,18 +68,14 @@ fn no_message_advises_a_full_identity_beside_a_column_list() {
 }
 
 #[test]
-fn an_infinite_date_has_one_key_and_an_unsupported_array_a_remedy_that_works() {
+fn an_infinite_date_has_one_key() {
     let mut scene = scene("infinite_key");
     scene.sql(
-        "alter table orders add until date, add waits interval[], drop constraint orders_pkey,
+        "alter table orders add until date, drop constraint orders_pkey,
            add primary key (id, until);
          insert into orders (id, until) values (1, 'infinity')",
     );
-    let connector = connector(&scene).set("include.unknown.datatypes", "true");
-    let remedy = "include.unknown.datatypes does not cover such an array";
-    check(&scene, &connector).expect(0).warns(&[remedy]);
-    let mut walpost = start(&scene, &connector);
-    walpost.wait_complaint(&["public.orders.waits is left out", remedy]);
+    let mut walpost = start(&scene, &connector(&scene));
     scene.sql("delete from orders");
     let mut tail = tail(&scene, "orders");
     let records = tail.exactly(3);

@@ -301,7 +301,6 @@ fn a_column_that_is_left_out_has_one_warning() {
         .set("column.exclude.list", ".*unwanted")
         .set("column.rule.mismatch.accept.list", "public.streamed.n");
     let mut walpost = start(&scene, &connector);
-    walpost.wait_complaint(&["public.initial.area is left out", "type box"]);
     scene.sql(
         "insert into streamed values (2); alter table streamed add n int; delete from streamed",
     );
@@ -332,6 +331,7 @@ fn a_key_that_lacks_a_column_is_rejected_and_later_poison() {
     let connector = connector(&scene)
         .set("table.include.list", "public.(typed|computed)")
         .set("skipped.operations", "u,d,t")
+        .set("include.unknown.datatypes", "false")
         .set("event.converting.failure.handling.mode", "skip");
     let problems = ["\"at\" of public.typed", "\"g\" of public.computed"];
     let check = |connector: &Connector| run_files(&["check"], &scene.worker(), &[connector]);
@@ -354,7 +354,7 @@ fn a_key_that_lacks_a_column_is_rejected_and_later_poison() {
     scene.sql("insert into computed values (1, 1)");
     scene.sql("insert into typed values (2, '0/1')");
     spawn(&scene, &connector).expect_exit(4, &["public.computed", "would share a key"]);
-    let half = mended.clone().without("include.unknown.datatypes");
+    let half = mended.clone().set("include.unknown.datatypes", "false");
     spawn(&scene, &half).expect_exit(4, &["public.typed", "would share a key"]);
     let mut walpost = start(&scene, &mended);
     assert_eq!(summary(tail(&scene, "computed").exactly(1)), "c1");

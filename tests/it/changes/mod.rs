@@ -22,6 +22,7 @@ mod switch;
 mod takeover;
 mod transforms;
 mod true_values;
+mod unknown_types;
 mod verify;
 
 use std::sync::Arc;

@@ -460,7 +460,7 @@ fn check_names_what_will_surprise_consumers() {
     scene.sql(
         "create table plain (id int primary key, code varchar(20));
          create table small (id int primary key, note text); insert into small values (1, 'a');
-         create table docs (id int primary key, body text, hidden text, area box);
+         create table docs (id int primary key, body text, hidden text);
          alter table docs alter body set storage external;
          insert into docs select id, repeat('x', 500000) from generate_series(1, 4) id;
          create table log (id int); alter table log replica identity full",
@@ -472,7 +472,6 @@ fn check_names_what_will_surprise_consumers() {
     let checked = check(&scene, &connector).expect(0).warns(&[
         "change events of public.log have a null key",
         "outside the replica identity in public.plain (code),",
-        "left out of the change events of public.docs (area) For each",
         "instead of it in public.docs (body) Compaction",
         "MB, and max_slot_wal_keep_size is 1 MB",
     ]);
@@ -496,8 +495,7 @@ fn check_names_what_will_surprise_consumers() {
     let connector = connector
         .set(AUTOSET, "public.(plain|docs):FULL")
         .set("message.key.columns", "public.plain:code;public.log:id")
-        .set("message.prefix.exclude.list", ".*")
-        .set("include.unknown.datatypes", "true");
+        .set("message.prefix.exclude.list", ".*");
     assert_eq!(check(&scene, &connector).expect(0).warnings(), "");
 
     let rekeyed = (connector.without("message.key.columns"))

@@ -324,8 +324,8 @@ fn differs_under(table: &PublishedTable<'_>, column: &BoundColumn, other: &Value
     let described = &table.relation.columns[column.index];
     let pg_type = &table.facts.columns[column.index].pg_type;
     let measure = Measure::of(pg_type, described.type_modifier);
-    let own = types::describe(pg_type, measure, &table.connector.routing.values);
-    let has_other_type = match (own, types::describe(pg_type, measure, other)) {
+    let own = types::describe_for_changes(pg_type, measure, &table.connector.routing.values);
+    let has_other_type = match (own, types::describe_for_changes(pg_type, measure, other)) {
         // The digits of money show in no schema of a text.
         (Some((_, own @ Codec::Money { .. })), Some((_, other))) => own != other,
         (own, other) => own.map(|(schema, _)| schema) != other.map(|(schema, _)| schema),

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::known::all_types::AllTypes;
 use super::known::entry::{Membership, Unprobed};
 use super::known::facts::ColumnMark;
 use super::known::{KnownTables, ListingScope};
@@ -54,6 +55,8 @@ struct Encoded {
     /// A bit for each cause, by `schema.table`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     moved: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    all_types: Option<AllTypes>,
 }
 
 impl KnownTables {
@@ -78,6 +81,7 @@ impl KnownTables {
             attached: self.parts(|it| it.attached_before).collect(),
             published: (!self.lacks_names).then(|| Published::from(&self.published)),
             migrations: Some(Migrations::of(self)),
+            all_types: self.all_types.clone(),
             detached: self.detached.clone(),
             guarded: self.released.guarded.clone(),
             unconfirmed: self.unconfirmed.clone(),
@@ -116,6 +120,7 @@ impl KnownTables {
         for (oid, lsn) in encoded.attached {
             known.entry(oid).attached_before = Some(lsn);
         }
+        known.all_types = encoded.all_types;
         known.detached = encoded.detached;
         known.released = ReleasedNames {
             restrictions: encoded.restrictions,

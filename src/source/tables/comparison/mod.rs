@@ -16,6 +16,7 @@ mod unsent;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use super::known::all_types::AllTypes;
 use super::known::entry::{Membership, fingerprint, hash_of_lists};
 use super::known::{KnownTables, ListingScope};
 use super::listing::{CapturedTable, CapturedTables};
@@ -155,6 +156,7 @@ fn compare(
         newest_oid: captured.newest_oid,
         newest_oid_at_start: connector.waits_for_table.then_some(captured.newest_oid),
     });
+    known.all_types = AllTypes::following(before.all_types.as_ref(), connector);
     let withheld = first_losses(&losses);
     for table in &captured.tables {
         match withheld.get(&table.origin.oid) {

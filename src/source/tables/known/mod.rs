@@ -1,5 +1,6 @@
 //! The state of the tables that the offset keeps between two listings of the catalog.
 
+pub(super) mod all_types;
 pub(super) mod destination;
 pub(super) mod entry;
 pub(super) mod facts;
@@ -19,6 +20,7 @@ use super::listing::CapturedTable;
 use crate::config::SourceConnector;
 use crate::observability::{LastComparison, MarkCause};
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
+use all_types::AllTypes;
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
 use facts::{EnumFact, StoredTable};
 use layouts::Layouts;
@@ -39,6 +41,8 @@ pub(crate) struct KnownTables {
     pub(super) publication: String,
     /// `None` in an offset of 0.8.0 or earlier.
     pub(super) options: Option<PublicationOptions>,
+    /// `None` if columns of unknown types were left out.
+    pub(crate) all_types: Option<AllTypes>,
     /// The entry of each table, by OID.
     pub(super) entries: BTreeMap<u32, TableEntry>,
     /// The OIDs of the detached partitions that the lists still select, and that are no longer published.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::KnownTables;
+use super::all_types::AllTypes;
 use super::published::Parent;
 use crate::observability::MarkCause;
 use crate::source::tables::listing::CapturedTables;
@@ -24,6 +25,7 @@ impl KnownTables {
         }
         Self {
             moved,
+            all_types: self.all_types.as_ref().map(|_| AllTypes::default()),
             ..Self::default()
         }
     }

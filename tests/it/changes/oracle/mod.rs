@@ -95,6 +95,7 @@ impl Pair {
                 .set("tombstones.on.delete", "false")
                 .set("extended.headers.enabled", "false")
                 .set("poll.interval.ms", "20")
+                .set("include.unknown.datatypes", "false")
                 .set("transforms", "topic")
                 .set(
                     "transforms.topic.type",

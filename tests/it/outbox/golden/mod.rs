@@ -59,6 +59,9 @@ fn cases() -> Vec<Case> {
             replace_nulls_as_debezium(&mut case);
             if case["volatile"] == true {
                 case["config"]["change.events"] = "true".into();
+                if case["config"]["include.unknown.datatypes"].is_null() {
+                    case["config"]["include.unknown.datatypes"] = "false".into();
+                }
             }
             if let Some(ours) = corrected.iter().find(|ours| ours["name"] == case["name"]) {
                 for member in ["outcome", "records"] {
