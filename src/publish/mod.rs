@@ -13,6 +13,8 @@ pub(crate) mod check;
 mod commit;
 mod context;
 mod incremental;
+mod key_refusals;
+mod new_topic;
 mod observers;
 mod outage;
 pub(crate) mod ownership;
@@ -34,6 +36,7 @@ mod unseen_columns;
 
 pub(crate) use context::SourceMemory;
 pub(crate) use incremental::load_obstacle;
+pub(crate) use new_topic::new_topic_settings;
 pub(crate) use pipeline::counters::announce_change_events;
 pub(crate) use pipeline::tombstones::tombstone_warnings;
 pub(crate) use startup::close_gap::Recovered;

@@ -5,8 +5,6 @@
 //! | Warning | Effect |
 //! |---|---|
 //! | `REPLICA IDENTITY FULL` on a partitioned table alone | `before` still lacks the old values. Set it on each partition, also on new ones |
-//! | A key outside the replica identity | Deletes and tombstones get an invented key, such as `0` or `""` |
-//! | A deferrable key | In `UPDATE t SET id = id + 1`, one row's delete removes its successor from consumers |
 //! | Truncates in a compacted topic | A truncate has no key, so it is poison |
 //! | No key | Null keys have no order across partitions, and a compacted topic rejects them |
 
@@ -19,7 +17,7 @@ use crate::common::log::LogCode;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::records::{ChangeColumns, UnchangedToast, replaces_keys, route_table};
-use crate::source::catalog::{Key, Publication, Storage, Table};
+use crate::source::catalog::{Publication, Storage, Table};
 use crate::source::{
     Catalog, IdentityConflict, LastListing, SelectedTables, TableRouting, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
@@ -93,10 +91,7 @@ pub(crate) async fn find_surprises(
                 format!("{} ({})", table.label(), names.join(", "))
             };
             let mut conflict = None;
-            if matches!(
-                surprise,
-                Surprise::Toast(_) | Surprise::KeyOutsideIdentity | Surprise::RootIdentity
-            ) {
+            if matches!(surprise, Surprise::Toast(_) | Surprise::RootIdentity) {
                 conflict = full_identity_conflict(table, publication, &publications);
                 if conflict.is_none() {
                     entry += &partitions_to_alter(table);
@@ -107,7 +102,9 @@ pub(crate) async fn find_surprises(
     }
     Ok(found
         .into_iter()
-        .map(|((surprise, conflict), tables)| (surprise.code(), surprise.outcome(tables, conflict)))
+        .map(|((surprise, conflict), tables)| {
+            (LogCode::RecordsAtRisk, surprise.outcome(tables, conflict))
+        })
         .collect())
 }
 
@@ -150,20 +147,11 @@ fn partitions_to_alter(table: &Table) -> String {
     }
 }
 
-/// Whether only a deferrable constraint makes the key unique.
-fn is_deferrable(table: &Table, key: &[String]) -> bool {
-    let is_within = |it: &&Key| !it.is_partial && it.key_columns().all(|name| key.contains(name));
-    let unique = || table.keys.iter().filter(is_within);
-    unique().next().is_some() && unique().all(|it| !it.is_immediate)
-}
-
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Surprise {
     NoKey,
-    KeyOutsideIdentity,
     /// A partitioned table has a full replica identity, but one of its partitions does not.
     RootIdentity,
-    DeferrableKey,
     Generated,
     Toast(UnchangedToast),
     /// The table has rows, but no value is stored out of line.
@@ -180,8 +168,6 @@ fn surprises<'c>(
     let routing = &connector.routing;
     let parts = table.published_as(false);
     let is_outside = |part: &Table, name: &str| !part.is_in_identity(part.identity, name);
-    let mut key: Vec<&str> = columns.key.iter().map(String::as_str).collect();
-    key.retain(|name| routing.delete_events && parts.iter().any(|part| is_outside(part, name)));
     let files = || {
         parts
             .iter()
@@ -204,29 +190,16 @@ fn surprises<'c>(
         };
         omitted.entry(surprise).or_default().push(name);
     }
-    let mut found = vec![(Surprise::KeyOutsideIdentity, key)];
+    let mut found = Vec::new();
     found.extend(omitted);
     found.retain(|(_, names)| !names.is_empty());
-    if columns.key.is_empty() {
+    if columns.key.is_empty() && !replaces_keys(connector) {
         found.push((Surprise::NoKey, Vec::new()));
-    }
-    if routing.delete_events && is_deferrable(table, &columns.key) {
-        found.push((Surprise::DeferrableKey, Vec::new()));
-    }
-    if replaces_keys(connector) {
-        found.retain(|it| !matches!(it.0, Surprise::NoKey | Surprise::KeyOutsideIdentity));
     }
     found
 }
 
 impl Surprise {
-    fn code(&self) -> LogCode {
-        match self {
-            Self::KeyOutsideIdentity | Self::DeferrableKey => LogCode::KeyUnreliable,
-            _ => LogCode::RecordsAtRisk,
-        }
-    }
-
     /// `conflict` is why the tables cannot have `REPLICA IDENTITY FULL`.
     fn outcome(self, tables: Vec<String>, conflict: Option<IdentityConflict>) -> Outcome {
         let or_full = match conflict {
@@ -240,12 +213,6 @@ impl Surprise {
                  and a compacted topic rejects them"
             ))
             .detail("Add a primary key, or set message.key.columns."),
-            Self::KeyOutsideIdentity => Diagnostic::new(format!(
-                "key columns are outside the replica identity in {tables}, so deletes and tombstones get \
-                 an invented key, such as 0 or \"\""
-            ))
-            .detail("An update of such a column leaves the row's former key in the topic.")
-            .detail(format!("Choose a key within the identity{or_full}")),
             Self::RootIdentity => Diagnostic::new(format!(
                 "the full replica identity of a partitioned table has no effect on {tables}"
             ))
@@ -257,12 +224,6 @@ impl Surprise {
                 None => "Set REPLICA IDENTITY FULL on each partition, also on new ones.".to_owned(),
                 Some(_) => format!("Give the partitioned table its default identity again{or_full}"),
             }),
-            Self::DeferrableKey => Diagnostic::new(format!("the key of {tables} is deferrable"))
-                .detail(
-                    "A row can take a key before another has left it, and the other row's delete then \
-                     removes it from consumers.",
-                )
-                .detail("Make the key NOT DEFERRABLE, or name another unique key in message.key.columns."),
             Self::Generated => {
                 return Outcome::Passed(format!(
                     "the change events of {tables} lack those generated columns, which Postgres does not \

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use super::key_refusals::JudgedTables;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -9,7 +10,7 @@ use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{
-    ExposedColumn, exposed_columns, incomplete_key, publishes_changes, shared_topics, verify_hidden,
+    ExposedColumn, exposed_columns, incomplete_key, publishes_changes, verify_hidden,
 };
 use crate::source::catalog::Table;
 use crate::source::{
@@ -26,8 +27,6 @@ pub(crate) struct TableFindings {
     pub(crate) incomplete_keys: Vec<String>,
     /// The columns that would be published although a rule means to hide them.
     pub(crate) exposed_columns: Vec<ExposedColumn>,
-    /// The warnings for tables whose change events share a topic by accident.
-    pub(crate) shared_topics: Vec<String>,
     /// The warnings for tables on which `skip.messages.without.change` has no effect.
     pub(crate) unskipped: Vec<Diagnostic>,
 }
@@ -43,7 +42,6 @@ impl TableFindings {
             return Ok(findings);
         }
         let selected = SelectedTables::read(catalog, connector).await?;
-        let mut names = Vec::new();
         let mut unqualified = UnqualifiedRules::default();
         for table in &selected.tables {
             let senders = selected.senders(table);
@@ -65,16 +63,9 @@ impl TableFindings {
                     findings.exposed_columns.extend(exposed);
                 }
             }
-            // A child by `INHERITS` that only its parent selects has no change events.
-            if table.listed_parent.is_none() {
-                names.extend(senders.into_iter().map(|sender| &sender.name));
-            }
         }
         findings.exposed_columns.sort();
         findings.exposed_columns.dedup();
-        if connector.change_events.is_some() {
-            findings.shared_topics = shared_topics(connector, names.into_iter());
-        }
         findings.unskipped = unskipped(catalog, connector).await?;
         Ok(findings)
     }
@@ -120,7 +111,7 @@ async fn unskipped(
     Ok(by_conflict.into_iter().map(warning).collect())
 }
 
-/// For a start without a slot: a failure for each table with an incomplete key and for rules that hide nothing, or
+/// For a start without a slot: a failure for each table with an incomplete or refused key and for rules that hide nothing, or
 /// the one of a query.
 pub(super) async fn verify_first_start(
     session: &Session,
@@ -134,6 +125,8 @@ pub(super) async fn verify_first_start(
     let keys = findings.incomplete_keys.into_iter();
     let mut failures =
         Vec::from_iter(keys.map(|text| Failure::config(text).coded(LogCode::KeyIncomplete)));
+    let judged = Box::pin(JudgedTables::read(Catalog::new(session), connector)).await;
+    failures.extend(judged.map_err(|failure| vec![failure])?.refusals);
     failures.extend(verify_hidden(connector, &findings.exposed_columns).err());
     if failures.is_empty() {
         Ok(())

@@ -51,8 +51,8 @@ use std::sync::Arc;
 
 pub(crate) use bound::KeyAndRoute;
 pub(crate) use changes::{
-    ChangeRecords, KeyOverlap, KeyPart, Op, SOURCE_VERSION, ValueLayout, delete_refusal,
-    hides_any_column, record_shape, replaces_keys, shares_keys, unknown_columns,
+    ChangeRecords, KeyFlaw, KeyOverlap, KeyPart, Op, RecordKey, SOURCE_VERSION, ValueLayout,
+    delete_refusal, hides_any_column, record_shape, replaces_keys, shares_keys, unknown_columns,
 };
 pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]
@@ -64,7 +64,7 @@ pub(crate) use exposed::{ExposedColumn, exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings};
 pub(crate) use poison::{Poison, PoisonCause};
-pub(crate) use shared_topics::{shared_default_topics, shared_topics};
+pub(crate) use shared_topics::{SharedTopic, TopicOwners, shared_default_topics};
 pub(crate) use table_router::{
     ChangeColumns, fixed_change_topic, publishes_changes, raw_topic, route_table, routed_topic,
     router_of, unrouted_warning,

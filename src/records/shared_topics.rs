@@ -1,75 +1,91 @@
 //! Finds the tables whose change events share a topic by accident. A topic name has `_` for each character
 //! that Kafka does not allow, and is cut to Kafka's length, so different tables can get the same one.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
-use super::{names, raw_topic, route_table, transform};
+use super::{names, publishes_changes, raw_topic, transform};
 use crate::config::{ChangeTransform, SourceConnector, TransformKind};
-use crate::source::TableRouting;
 use crate::source::catalog::TableName;
 
-/// A warning for each topic name that several of these tables have.
-pub(crate) fn shared_topics<'t>(
-    connector: &SourceConnector,
-    tables: impl Iterator<Item = &'t TableName>,
-) -> Vec<String> {
-    let mut shared = group(tables, |(schema, table)| {
-        raw_topic(connector, schema, table)
-    });
-    shared.retain(|topic, tables| {
-        let (schema, table) = tables[0];
-        let routing = route_table(connector, schema, table);
-        matches!(routing, TableRouting::ChangeEvents(_)) && !is_merged_anyway(connector, topic)
-    });
-    shared.iter().map(warning).collect()
+/// For each topic name before the transforms, the OID and name of the first table that has it.
+#[derive(Default)]
+pub(crate) struct TopicOwners(HashMap<String, (u32, TableName)>);
+
+/// A topic that another table has already.
+pub(crate) struct SharedTopic {
+    topic: String,
+    owner: TableName,
 }
 
-/// The same for a connector that has this `topic.prefix`, and otherwise the defaults.
+impl TopicOwners {
+    /// Gives a table its topic, unless another one has it. A renamed or recreated table is not another one.
+    pub(crate) fn claim(
+        &mut self,
+        connector: &SourceConnector,
+        oid: u32,
+        name: &TableName,
+    ) -> Option<SharedTopic> {
+        if !publishes_changes(connector, &name.0, &name.1) {
+            return None;
+        }
+        let topic = raw_topic(connector, &name.0, &name.1);
+        if let Some((owner_oid, owner)) = self.0.get(&topic)
+            && *owner_oid != oid
+            && owner != name
+            && !is_merged_anyway(connector, &topic)
+        {
+            let owner = owner.clone();
+            return Some(SharedTopic { topic, owner });
+        }
+        self.0.insert(topic, (oid, name.clone()));
+        None
+    }
+}
+
+impl SharedTopic {
+    pub(crate) fn problem(&self, other: &TableName) -> String {
+        format!(
+            "the tables {}.{} and {}.{} share the topic {}, so their records would overwrite and delete each \
+             other where their keys are equal",
+            self.owner.0, self.owner.1, other.0, other.1, self.topic
+        )
+    }
+}
+
+/// The problems of these tables under a connector that has this `topic.prefix`, and otherwise the defaults.
 pub(crate) fn shared_default_topics<'t>(
     prefix: &str,
     tables: impl Iterator<Item = &'t TableName>,
 ) -> Vec<String> {
-    let shared = group(tables, |(schema, table)| {
-        names::table_prefix(prefix, ".", schema, table)
-    });
-    shared.iter().map(warning).collect()
-}
-
-fn group<'t>(
-    tables: impl Iterator<Item = &'t TableName>,
-    topic: impl Fn(&TableName) -> String,
-) -> BTreeMap<String, Vec<&'t TableName>> {
-    let mut topics = BTreeMap::<String, Vec<&TableName>>::new();
-    for table in tables {
-        topics.entry(topic(table)).or_default().push(table);
+    let mut owners = HashMap::new();
+    let mut problems = Vec::new();
+    for name in tables {
+        let topic = names::table_prefix(prefix, ".", &name.0, &name.1);
+        let owner = *owners.entry(topic.clone()).or_insert(name);
+        if owner != name {
+            let owner = owner.clone();
+            problems.push(SharedTopic { topic, owner }.problem(name));
+        }
     }
-    topics.retain(|_, tables| tables.len() > 1);
-    topics
+    problems
 }
 
 /// Whether a route would send the tables to one topic also if their names differed. `ByLogicalTableRouter`
-/// still needs different names, with which it makes the keys unique.
+/// still needs different names if it makes the keys unique with them.
 fn is_merged_anyway(connector: &SourceConnector, topic: &str) -> bool {
     let chain = &connector.routing.transforms;
-    let needs_names = chain.iter().any(|it| {
+    let needs_names = chain.iter().any(|step| {
         matches!(
-            it.kind,
-            TransformKind::Change(ChangeTransform::LogicalTable(_))
+            &step.kind,
+            TransformKind::Change(ChangeTransform::LogicalTable(options)) if options.key_field.is_some()
         )
     });
-    let routed = transform::final_topic(chain, topic.to_owned());
-    let renamed = transform::final_topic(chain, format!("{topic}_"));
-    !needs_names && routed.is_some() && routed == renamed
-}
-
-fn warning((topic, tables): (&String, &Vec<&TableName>)) -> String {
-    let labels = tables.iter().map(|it| format!("{}.{}", it.0, it.1));
-    format!(
-        "the tables {} share the topic {topic}, so their records overwrite and delete each other where \
-         their keys are equal; give them names that differ in ASCII letters or digits, or publish each with \
-         another connector and topic.prefix",
-        Vec::from_iter(labels).join(", ")
-    )
+    // A later transform may route by time or content.
+    !needs_names
+        && (1..=chain.len()).any(|end| {
+            let routed = transform::final_topic(&chain[..end], topic.to_owned());
+            routed.is_some() && routed == transform::final_topic(&chain[..end], format!("{topic}_"))
+        })
 }
 
 #[cfg(test)]
@@ -77,7 +93,7 @@ mod tests {
     use super::*;
     use crate::config::{WorkerPairs, source_from_pairs};
 
-    fn warnings(options: &[(&str, &str)], tables: [&str; 2]) -> Vec<String> {
+    fn problems(options: &[(&str, &str)], tables: [&str; 2]) -> Vec<String> {
         let base = [
             ("name", "shop"),
             ("change.events", "true"),
@@ -91,7 +107,11 @@ mod tests {
             let (schema, table) = name.split_once('.').unwrap();
             (schema.to_owned(), table.to_owned())
         });
-        shared_topics(&connector, tables.iter())
+        let mut owners = TopicOwners::default();
+        (1..)
+            .zip(&tables)
+            .filter_map(|(oid, name)| Some(owners.claim(&connector, oid, name)?.problem(name)))
+            .collect()
     }
 
     #[test]
@@ -104,10 +124,10 @@ mod tests {
             (&[], ["a_b.c", "a.b_c"], None),
             (&underscore, ["a_b.c", "a.b_c"], Some("p_a_b_c")),
         ] {
-            let found = warnings(options, tables);
+            let found = problems(options, tables);
             assert_eq!(found.len(), usize::from(topic.is_some()), "{tables:?}");
             if let Some(topic) = topic {
-                let text = format!("{} share the topic {topic},", tables.join(", "));
+                let text = format!("{} share the topic {topic},", tables.join(" and "));
                 assert!(found[0].contains(&text), "{found:?}");
             }
         }
@@ -123,9 +143,9 @@ mod tests {
                 ("transforms.route.replacement", replacement),
             ]
         };
-        assert!(warnings(&route("all"), ["s.a", "s.b"]).is_empty());
-        assert!(warnings(&route("all"), ["s.订单", "s.客户"]).is_empty());
-        assert_eq!(warnings(&route("$1"), ["s.订单", "s.客户"]).len(), 1);
+        assert!(problems(&route("all"), ["s.a", "s.b"]).is_empty());
+        assert!(problems(&route("all"), ["s.订单", "s.客户"]).is_empty());
+        assert_eq!(problems(&route("$1"), ["s.订单", "s.客户"]).len(), 1);
         let logical = [
             ("transforms", "route"),
             (
@@ -135,6 +155,6 @@ mod tests {
             ("transforms.route.topic.regex", ".*"),
             ("transforms.route.topic.replacement", "all"),
         ];
-        assert_eq!(warnings(&logical, ["s.订单", "s.客户"]).len(), 1);
+        assert_eq!(problems(&logical, ["s.订单", "s.客户"]).len(), 1);
     }
 }

@@ -69,8 +69,8 @@ pub(crate) use publication::provisional::{
     create_provisional_publication, release_provisional_publication,
 };
 pub(crate) use publication::replica_identity::{
-    IdentityConflict, full_identity_conflict, instead_of_full_identity, set_identities,
-    toast_remedy, with_planned_identities,
+    IdentityConflict, full_identity_conflict, instead_of_full_identity, key_identity_steps,
+    set_identities, toast_remedy, with_planned_identities,
 };
 pub(crate) use publication::switch::PublicationSwitch;
 pub(crate) use publication::updates::{gains_updates, publish_option};

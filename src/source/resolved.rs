@@ -5,7 +5,9 @@
 //! offset, because a partition may be detached while its changes wait. The offset keeps a lost root until it
 //! has passed those changes.
 
-use super::catalog::{Catalog, Description, Hints, Publication, Table, TableName, text_type};
+use super::catalog::{
+    Catalog, Description, Hints, LooseKey, Publication, Table, TableName, text_type,
+};
 use super::named::{UnqualifiedRule, UnqualifiedRules};
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream::facts::StreamFacts;
@@ -31,6 +33,10 @@ pub(crate) struct ResolvedTable {
     pub(crate) rule_names: Vec<String>,
     /// The table or its key is gone, and neither the WAL nor another table says what the key was.
     pub(crate) is_key_unknown: bool,
+    /// Set if the index that provides its key does not tell all rows apart.
+    pub(crate) loose_key: Option<LooseKey>,
+    /// The stream has the rows of its partitions under its name.
+    pub(crate) is_partitioned: bool,
     /// The rules that miss one of its columns for lack of the schema. Finding them needs a session.
     pub(crate) unqualified_rules: Vec<UnqualifiedRule>,
 }
@@ -172,6 +178,8 @@ impl ResolvedTable {
             numbered_columns: Vec::new(),
             rule_names: names.names.clone(),
             is_key_unknown: false,
+            loose_key: None,
+            is_partitioned: false,
             unqualified_rules: Vec::new(),
         }
     }
@@ -221,6 +229,8 @@ impl ResolvedTable {
         table.catalog_columns = description.catalog_columns;
         table.numbered_columns = description.numbered_columns;
         table.is_key_unknown = description.is_key_unknown;
+        table.loose_key = description.loose_key;
+        table.is_partitioned = description.is_partitioned;
         table
     }
 }

@@ -2,7 +2,7 @@
 //! queries does not grow with the tables.
 
 use super::catalog::{Catalog, Publication, Table, Types};
-use super::change_events::publication::by_partition;
+use super::change_events::publication::{by_partition, is_left_out, takes_every_table};
 use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
 use crate::common::error::Failure;
@@ -50,6 +50,22 @@ impl<'c> SelectedTables<'c> {
             .flat_map(Table::with_partitions)
             .map(|table| table.oid)
             .collect()
+    }
+
+    /// Whether the publication has rows of `table`, or a start would put it there.
+    pub(crate) fn is_published(&self, table: &Table) -> bool {
+        let connector = self.connector;
+        let publication = &self.publication;
+        if table
+            .with_partitions()
+            .any(|part| publication.includes(part))
+        {
+            return true;
+        }
+        let is_wanted = publication.name.is_empty()
+            || takes_every_table(connector, publication)
+            || (connector.tables.has_lists() && !connector.publication.tolerate_mismatch);
+        is_wanted && !is_left_out(connector, table)
     }
 
     /// The tables under whose names the connector takes the rows of `table`, unless they are signals.

@@ -214,7 +214,7 @@ log_codes! {
     TableRenamed = "table_renamed", "table-changes.md#rename-or-move-the-table";
     /// A mask or filter no longer applies to a table.
     TableWithheld = "table_withheld", "hide-columns.md#a-mask-or-filter-no-longer-applies";
-    /// The change events of several tables go to the same topic.
+    /// The change events of two tables would go to the same topic, so the connector stops.
     TablesShareTopic = "tables_share_topic", "change-events-records.md#topics-and-positions";
     /// A table with waiting changes may have been a partition of another.
     TablePartitionUnknown = "table_partition_unknown", "change-events-tables.md#rules-for-partitions";
@@ -242,7 +242,7 @@ log_codes! {
     KeyIncomplete = "key_incomplete", "change-events-records.md#keys";
     /// The keys of a table's change events may differ from its earlier ones.
     KeyChanged = "key_changed", "change-events-tables.md#migrations-with-waiting-changes";
-    /// A table's key is deferrable or outside its replica identity, so a delete can miss its row or remove another.
+    /// A table's key is deferrable, allows NULL or is outside its replica identity, so the connector stops.
     KeyUnreliable = "key_unreliable", "change-events-tables.md#replica-identity";
     /// A table's definition or a setting can give consumers other records than they expect.
     RecordsAtRisk = "records_at_risk", "check.md";

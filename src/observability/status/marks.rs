@@ -3,8 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::common::diagnostic::Step;
-
 /// Why a table is marked as possibly differing from its topic. Offsets store the discriminants, so
 /// they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,6 +23,7 @@ pub(crate) enum MarkCause {
     OldKeysDeleted = 12,
     SecondSnapshotDue = 13,
     RowsUnsent = 14,
+    /// Only earlier releases have raised it.
     KeyInvented = 16,
     ChangesUnpublished = 17,
     /// Stands for the causes of a later release, and is not in [`MarkCause::ALL`].
@@ -131,9 +130,6 @@ pub(crate) struct MarkedTable {
     pub(crate) awaits_snapshot: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) no_repair: Option<RepairObstacle>,
-    /// The statements that end [`RepairObstacle::KeyOutsideIdentity`], if any are safe.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) identity_steps: Vec<Step>,
 }
 
 /// Why a table cannot be compared with its topic, or repaired, until an operator changes the table
@@ -143,7 +139,6 @@ pub(crate) struct MarkedTable {
 pub(crate) enum RepairObstacle {
     NoKey,
     LostRule,
-    KeyOutsideIdentity,
 }
 
 impl MarkedTable {

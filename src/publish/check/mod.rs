@@ -5,6 +5,7 @@ pub(crate) mod repetition;
 
 use std::sync::Arc;
 
+use super::key_refusals::JudgedTables;
 use super::ownership;
 use super::startup::probes::{late_tables_of, plan_with_probes};
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
@@ -345,11 +346,12 @@ async fn check_objects(
             for text in findings.unskipped {
                 checks.warn(Subject::Records, text);
             }
-            for text in findings.shared_topics {
-                checks.warn(Subject::Topics, text);
-            }
         }
         Err(failure) => checks.add(Subject::DatabaseObjects, Outcome::Failed(failure)),
+    }
+    let judged = Box::pin(JudgedTables::read(Catalog::new(session), connector)).await;
+    for failure in judged.map_or_else(|failure| vec![failure], |judged| judged.refusals) {
+        checks.add(Subject::Records, Outcome::Failed(failure));
     }
     if kafka_answers {
         checks.add(

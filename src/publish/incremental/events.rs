@@ -127,7 +127,7 @@ impl IncrementalSnapshots {
             if self.deletions.has_batch() {
                 self.begin_tombstones(pipeline);
             } else {
-                self.verify_hidden_columns(pipeline)?;
+                self.verify_chunk(pipeline)?;
                 self.prepare_chunk();
                 self.begin_chunk(pipeline);
             }

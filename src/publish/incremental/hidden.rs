@@ -1,4 +1,4 @@
-//! Connects the pipeline's guard of hidden columns with the listings and the chunks.
+//! Connects the pipeline's guards of hidden columns and of keys with the listings and the chunks.
 
 use std::collections::BTreeSet;
 
@@ -25,11 +25,12 @@ impl IncrementalSnapshots {
     }
 
     /// Call this before a chunk advances its snapshot, which then stays queued if the connector stops.
-    pub(super) fn verify_hidden_columns(&self, pipeline: &Pipeline) -> Result<(), Failure> {
+    pub(super) fn verify_chunk(&self, pipeline: &mut Pipeline) -> Result<(), Failure> {
         let Some(planned) = self.cycle.job.planned().filter(|it| !it.is_bound) else {
             return Ok(());
         };
         let plan = &planned.plan;
+        pipeline.keys.verify_chunks(plan)?;
         pipeline
             .hidden
             .verify_chunks(plan.oid, &plan.relation, &plan.resolved)

@@ -20,9 +20,8 @@ use tracing::info;
 use super::IncrementalSnapshots;
 use super::findings::log_finding;
 use super::jobs::Job;
-use crate::common::diagnostic::Step;
 use crate::config::{MigrationStrategy, SnapshotRequest, SourceConnector};
-use crate::observability::{MarkCause, MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
+use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
 use crate::publish::requests::SnapshotReceipt;
 use crate::records::record_shape;
 use crate::source::incremental::{Range, Wanted};
@@ -70,8 +69,6 @@ pub(super) struct Remedies {
     eligible: BTreeSet<u32>,
     /// The tables whose rows or records have no usable key.
     keyless: BTreeSet<u32>,
-    /// See [`CapturedTables::identity_steps`].
-    identity_steps: BTreeMap<u32, Vec<Step>>,
 }
 
 impl IncrementalSnapshots {
@@ -148,9 +145,6 @@ impl IncrementalSnapshots {
         self.remedies.obstacles.clear();
         self.remedies.eligible.clear();
         self.remedies.keyless.clear();
-        self.remedies
-            .identity_steps
-            .clone_from(&captured.identity_steps);
         let known = &self.queue.known;
         let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
         for table in &captured.tables {
@@ -314,11 +308,6 @@ impl IncrementalSnapshots {
                 }
                 if self.queue.withheld.contains(&oid) {
                     table.no_repair = Some(RepairObstacle::LostRule);
-                } else if table.causes.contains(&MarkCause::KeyInvented)
-                    && let Some(steps) = self.remedies.identity_steps.get(&oid)
-                {
-                    table.no_repair = Some(RepairObstacle::KeyOutsideIdentity);
-                    table.identity_steps.clone_from(steps);
                 } else if self.remedies.keyless.contains(&oid) {
                     table.no_repair = Some(RepairObstacle::NoKey);
                 }

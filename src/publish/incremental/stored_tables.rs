@@ -1,6 +1,6 @@
 //! Reads and changes the known tables of an offset, at startup and for commands.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use tracing::info;
 
@@ -174,6 +174,11 @@ pub(in crate::publish) fn upgrade_listing(store: &OffsetStore, ownership: &Owner
 pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
     let names = store.with_hidden_names(HiddenNames::clone);
     LastListing::new(&load(store), names, store.loaded_position().as_ref())
+}
+
+/// Returns the hash of each table's topic by its OID, as of the store's last offset.
+pub(in crate::publish) fn stored_topics(store: &OffsetStore) -> HashMap<u32, u32> {
+    load(store).topic_hashes()
 }
 
 /// Returns the OIDs of the detached partitions that the lists still select, but that are no longer published.

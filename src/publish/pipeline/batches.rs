@@ -169,7 +169,7 @@ impl Pipeline {
         let outcome = outcome.and(self.verify_slot(events, session).await);
         // Seal the batch after a failure too, to keep the transactions before it.
         let mut unfinished = events.unfinished();
-        if self.is_holding_event() || self.hidden.has_stopped {
+        if self.is_holding_event() || self.hidden.has_stopped || self.keys.has_stopped {
             unfinished.read = unfinished.read_but_last;
         }
         self.position.unfinished = unfinished;
@@ -204,6 +204,8 @@ impl Pipeline {
                     self.bind(&relation, &table)?;
                     let watched = self.hidden.bind(session, &relation, &table);
                     events.with_keepalive(watched).await?;
+                    let keyed = self.keys.bind(session, &relation, &table);
+                    events.with_keepalive(keyed).await?;
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);
                     events.with_keepalive(observed).await?;

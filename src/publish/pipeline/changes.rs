@@ -151,11 +151,6 @@ impl Pipeline {
             self.drop_reporter.dropped(item, dropped);
             return Ok(RowOutcome::Dropped);
         }
-        if converted.has_invented_key
-            && let Item::Change(change) = item
-        {
-            self.drop_reporter.invented_key(change);
-        }
         let mut topics = SmallVec::<[PreparedTopic; 3]>::new();
         for change in &mut converted.records {
             // The rows of a COPY share an LSN, so this may not be the rejected row. It is never skipped for that.

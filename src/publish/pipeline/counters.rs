@@ -15,7 +15,7 @@ use crate::publish::tasks::publication::TableLog;
 use crate::records::{
     Dropped, Item, Op, RecordBuilder, Replaced, publishes_changes, unrouted_warning,
 };
-use crate::source::row::{Change, Operation};
+use crate::source::row::Operation;
 use crate::source::tables::StreamedCauses;
 
 /// The minimum time between two log messages about updates of outbox rows.
@@ -225,24 +225,6 @@ impl DropReporter {
                 );
             }
         }
-    }
-
-    /// Notes that a delete of the stream has another key than its row had.
-    pub(super) fn invented_key(&mut self, change: &Change<'_>) {
-        let relation = change.relation;
-        let earlier = self
-            .causes
-            .insert((relation.oid, MarkCause::KeyInvented), change.lsn);
-        if earlier.is_some() {
-            return;
-        }
-        let warning = Diagnostic::new(format!(
-            "a delete of {}.{} has an invented key, because key columns are outside the replica identity, so \
-             consumers keep the row",
-            relation.schema, relation.table
-        ))
-        .detail("The connector's status has the steps that correct the replica identity and the topic.");
-        self.table_log.warn_once(LogCode::KeyUnreliable, warning);
     }
 
     /// Counts a dropped event, and logs unrouted tables and updates of outbox rows.

@@ -7,6 +7,7 @@ pub(super) mod counters;
 pub(super) mod dead_letters;
 mod held;
 mod hidden;
+mod keys;
 mod late;
 mod poison;
 mod recheck;
@@ -23,6 +24,7 @@ use tracing::info;
 pub(super) use batches::OffsetProgress;
 use held::HeldRecord;
 use hidden::HiddenColumns;
+use keys::KeyGuard;
 use poison::PoisonHandler;
 use sender::Sender;
 pub(super) use slot_guard::Exclusion;
@@ -121,6 +123,7 @@ pub(super) struct Pipeline {
     tombstones: TombstoneReporter,
     poison: PoisonHandler,
     pub(super) hidden: HiddenColumns,
+    pub(super) keys: KeyGuard,
     held: Option<HeldRecord>,
     pub(super) sender: Sender,
     slot_guard: Option<SlotGuard>,
@@ -176,6 +179,7 @@ impl Pipeline {
             tombstones: TombstoneReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
             hidden: HiddenColumns::new(context, Arc::clone(&store)),
+            keys: KeyGuard::new(context),
             held: None,
             sender: Sender::new(producer, context.telemetry.clone(), context.losses.clone()),
             slot_guard: SlotGuard::new(&context.connector),
@@ -216,6 +220,14 @@ impl Pipeline {
                 return Ok(None);
             };
             self.hidden.on_event(&event)?;
+            if self.publishes_changes
+                && let Event::Change(change) = &event
+                && !self
+                    .keys
+                    .admits(change, &details, &mut self.drop_reporter.causes)?
+            {
+                continue;
+            }
             self.record_builder.count(&event);
             let item = match event {
                 Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms())? => {

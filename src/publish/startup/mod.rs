@@ -21,7 +21,8 @@ use tokio::time::Instant;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
-use super::incremental::{adopt_types, stored_listing};
+use super::incremental::{adopt_types, stored_listing, stored_topics};
+use super::key_refusals::JudgedTables;
 use super::observers::EventObserver;
 use super::pipeline::Pipeline;
 use super::stream::RunningStream;
@@ -131,6 +132,12 @@ impl Prepared {
         let connector = Arc::new(look_up_names(context, learned, catalog).await?);
         let earlier = stored_listing(&opened.store);
         let review = Box::pin(Review::read(catalog, &connector, route_table, &earlier)).await?;
+        let mut judged = Box::pin(JudgedTables::read(catalog, &connector)).await?;
+        let refusals = std::mem::take(&mut judged.refusals);
+        // After a reconnect, events keep flowing up to the first wrong record.
+        if !learned.has_streamed && !refusals.is_empty() {
+            return Err(combine_failures(refusals));
+        }
         let position = facts.server.wal_position;
         let all_types = Box::pin(adopt_types(
             &opened.session,
@@ -146,6 +153,7 @@ impl Prepared {
         let observer = EventObserver::new(context, late_tables.clone());
         let mut pipeline = Pipeline::new(context, learned, producer, Arc::clone(&store), observer);
         pipeline.hidden.unseen.all_types = all_types;
+        pipeline.keys.begin(position, judged, stored_topics(&store));
         if let Some(review) = review {
             Box::pin(pipeline.hidden.guard.start(&opened.session, review)).await?;
         }

@@ -127,9 +127,6 @@ impl TableLog {
         telemetry: &Telemetry,
     ) -> Result<(), Failure> {
         let findings = TableFindings::read(catalog, connector).await?;
-        for text in &findings.shared_topics {
-            self.warn_once(LogCode::TablesShareTopic, text);
-        }
         for text in &findings.unskipped {
             self.warn_once(LogCode::ReplicaIdentityNotFull, text.clone());
         }

@@ -1,8 +1,6 @@
 //! Which columns are the key of a table's change events.
 
 use crate::config::{ChangeEvents, ChangeTransform, SourceConnector, TransformKind};
-use crate::postgres::row::{Cell, Tuple};
-use crate::records::columns::Table;
 use crate::source::row::{Relation, TableFacts};
 
 /// The facts with the key that the records have: the columns of `message.key.columns`, or else the
@@ -44,14 +42,5 @@ pub(crate) fn replaces_keys(connector: &SourceConnector) -> bool {
                 transform.kind,
                 TransformKind::Change(ChangeTransform::ValueToKey(_))
             )
-    })
-}
-
-/// Whether Postgres has left a key column out of the `old` row. It sends NULL for a column outside the replica identity.
-/// The relation alone does not tell, because a partition's row can arrive under a root that has another identity.
-pub(super) fn lacks_key_column(table: &Table, relation: &Relation, old: Tuple<'_>) -> bool {
-    table.key.iter().any(|column| {
-        let may_be_null = relation.columns[column.index].key && column.schema.optional;
-        !may_be_null && old.cell(column.index) == Cell::Null
     })
 }

@@ -7,6 +7,7 @@ mod destination;
 mod envelope;
 mod identity;
 mod key;
+mod key_rule;
 mod layout;
 mod message;
 mod shape;
@@ -28,6 +29,7 @@ pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, Table
 pub(crate) use identity::{KeyOverlap, delete_refusal, shares_keys};
 pub(crate) use key::replaces_keys;
 pub(super) use key::with_record_key;
+pub(crate) use key_rule::{KeyFlaw, RecordKey};
 pub(crate) use layout::{KeyPart, ValueLayout};
 pub(crate) use shape::{hides_any_column, record_shape};
 use template::Template;
@@ -91,8 +93,6 @@ pub(crate) struct ChangeRecords<'a> {
     pub(crate) records: SmallVec<[ChangeRecord<'a>; 1]>,
     /// Why the first record that is missing was dropped.
     pub(crate) dropped: Option<Dropped>,
-    /// Whether one of the records deletes another key than its row had.
-    pub(crate) has_invented_key: bool,
 }
 
 impl<'a> ChangeRecords<'a> {
@@ -106,7 +106,6 @@ impl<'a> ChangeRecords<'a> {
         ChangeRecords {
             records: records.collect(),
             dropped: self.dropped,
-            has_invented_key: self.has_invented_key,
         }
     }
 
@@ -412,15 +411,6 @@ impl RecordBuilder {
         }
         if converted.records.is_empty() {
             converted.dropped.get_or_insert(Dropped::Skipped);
-        }
-        if let Some(before) = &images.before
-            && converted
-                .records
-                .iter()
-                .any(|record| matches!(record.op, Op::Delete | Op::Tombstone))
-        {
-            converted.has_invented_key = key::lacks_key_column(table, change.relation, before.new)
-                && !replaces_keys(connector);
         }
         let rows = [images.before, images.after].into_iter().flatten();
         for (what, column) in rows.flat_map(|row| row.replaced.into_inner()) {

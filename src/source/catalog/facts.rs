@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 
 use super::types::{ColumnType, Types};
-use super::{COLUMNS, Catalog, Column, KEYS, Key, Table, TableName, select};
+use super::{COLUMNS, Catalog, Column, KEYS, Key, LooseKey, Table, TableName, select};
 use crate::common::error::Failure;
 use crate::config::ChangeEvents;
 use crate::postgres::literal;
@@ -42,6 +42,8 @@ pub(in crate::source) struct Description {
     pub(in crate::source) numbered_columns: Vec<(i16, String)>,
     /// The table is gone, and neither the WAL nor another table says what its key was.
     pub(in crate::source) is_key_unknown: bool,
+    pub(in crate::source) loose_key: Option<LooseKey>,
+    pub(in crate::source) is_partitioned: bool,
 }
 
 /// A generated column that the relation lacks.
@@ -124,7 +126,10 @@ impl Catalog<'_> {
 
     /// Only keys and columns, because the stream waits, and describes a root again for each partition.
     async fn keyed_table(self, attempt: &str, condition: &str) -> Result<Option<Table>, Failure> {
-        let sql = select(&format!("{KEYS}, {COLUMNS}"), condition);
+        let sql = select(
+            &format!("c.relkind = 'p' AS partitioned, {KEYS}, {COLUMNS}"),
+            condition,
+        );
         Ok(self.json(attempt, &sql).await?.pop())
     }
 }
@@ -179,6 +184,14 @@ impl Origin<'_> {
             Some(key) => key.key_columns().collect(),
             None => Vec::new(),
         }
+    }
+
+    /// A replacement says nothing of the index that the relation had.
+    fn loose_key(&self) -> Option<LooseKey> {
+        if self.is_replacement {
+            return None;
+        }
+        LooseKey::of(&self.table, self.key()?)
     }
 
     /// The columns of the replica identity's index.
@@ -284,6 +297,8 @@ impl Origin<'_> {
             snapshot_types: Vec::from_iter(columns.map(|(it, facts)| snapshot_type(it, facts))),
             unsent: self.unsent(),
             is_key_unknown: false,
+            loose_key: self.loose_key(),
+            is_partitioned: self.table.partitioned,
             facts,
         }
     }

@@ -218,8 +218,8 @@ pub(in crate::source) fn with_remedy(
         Some(found) => {
             let is_full = found.iter().any(|(setting, _)| *setting == 'f');
             let instruction = if is_full && is_deferrable {
-                "Make the key NOT DEFERRABLE, or log whole rows, which costs more WAL and lets an update \
-                 that shifts keys delete live rows from the topic"
+                "Make the key NOT DEFERRABLE, or name it in message.key.columns and log whole rows, which costs \
+                 more WAL and lets an update that shifts keys delete live rows from the topic"
             } else if is_full {
                 "Give it a primary key as its identity, or log whole rows at the cost of more WAL"
             } else {
@@ -244,7 +244,7 @@ pub(in crate::source) fn with_remedy(
 
 /// Returns the steps after which Postgres logs the `key` columns with each delete, or `None` if it does already. There
 /// are no steps if every such identity would make Postgres reject updates under one of `all` publications.
-pub(in crate::source) fn key_identity_steps(
+pub(crate) fn key_identity_steps(
     table: &Table,
     key: &[&str],
     own: &Publication,

@@ -4,7 +4,6 @@
 use super::report::Report;
 use super::tables::Inspection;
 use super::units::Scope;
-use crate::common::diagnostic::Step;
 use crate::source::tables::CapturedTables;
 
 /// A selected table or root, which the connector may have marked.
@@ -22,8 +21,6 @@ pub(crate) struct Subject {
 pub(crate) struct TopicSource {
     pub(crate) topic: String,
     pub(crate) snapshot: SnapshotEffect,
-    /// `None` unless its deletes are published with an invented key. Empty if no statement ends that safely.
-    pub(crate) identity_steps: Option<Vec<Step>>,
 }
 
 /// What the catalog and the file alone show of a whole snapshot.
@@ -47,7 +44,6 @@ impl Report {
                 let source = TopicSource {
                     topic,
                     snapshot: inspection.snapshot_effect(table),
-                    identity_steps: inspection.identity_steps(table),
                 };
                 self.sources.insert(table.label.clone(), source);
             }

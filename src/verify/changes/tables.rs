@@ -16,7 +16,7 @@ use super::key_shape::{KeyShape, RegistryAccess};
 use super::report::{RefusalCause, TableRefusal};
 use super::subjects::SnapshotEffect;
 use super::units::{Merged, Unit};
-use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::xid::Xid;
@@ -159,14 +159,6 @@ impl<'c> Inspection<'c> {
 
     pub(super) fn fixed_topic(&self, table: &CapturedTable) -> Option<String> {
         fixed_change_topic(self.connector, &table.name.0, &table.name.1)
-    }
-
-    /// See [`TopicSource::identity_steps`](super::subjects::TopicSource::identity_steps).
-    pub(super) fn identity_steps(&self, table: &CapturedTable) -> Option<Vec<Step>> {
-        if !self.connector.routing.delete_events {
-            return None;
-        }
-        self.captured.identity_steps.get(&table.origin.oid).cloned()
     }
 
     fn has_loss(&self, table: &CapturedTable) -> bool {

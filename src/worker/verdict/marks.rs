@@ -23,11 +23,6 @@ const ADD_KEY: &str = "Add a primary key that is not deferrable, because no repa
 const HIDE_AGAIN: &str = "Hide the values again, because a repair would publish them. The status then \
     shows the command that repairs the topic.";
 
-/// The remedy for a table whose next delete would outdate a repaired topic again.
-const EXTEND_IDENTITY: &str = "First put the key's columns into the replica identity. If a table has no \
-    statement here, Postgres would reject its updates with such an identity, so name only columns of its \
-    present identity in message.key.columns.";
-
 /// Returns the problems for the tables that may differ from their topics. Tables that cannot be
 /// repaired yet are reported separately, so that the repair command works for the others.
 pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
@@ -37,14 +32,12 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
     let mut notes = Vec::new();
     for obstacle in [
         Some(RepairObstacle::LostRule),
-        Some(RepairObstacle::KeyOutsideIdentity),
         Some(RepairObstacle::NoKey),
         None,
     ] {
         let tables = Vec::from_iter(marked.iter().copied().filter(|it| it.no_repair == obstacle));
         let remedy = match obstacle {
             Some(RepairObstacle::LostRule) => HIDE_AGAIN.to_owned(),
-            Some(RepairObstacle::KeyOutsideIdentity) => EXTEND_IDENTITY.to_owned(),
             Some(RepairObstacle::NoKey) => ADD_KEY.to_owned(),
             None => repair_advice(&tables),
         };
@@ -52,7 +45,6 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
             continue;
         };
         notes.push(match obstacle {
-            Some(RepairObstacle::KeyOutsideIdentity) => with_identity_steps(note, &tables),
             Some(_) => note,
             None => note.step(repair_step(&tables)),
         });
@@ -65,24 +57,6 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
         notes.push(note.step(Step::walpost(instruction, &["verify", "--dismiss"]).manual()));
     }
     notes
-}
-
-/// Adds the statements that extend the replica identities, and then the repair of the tables that have such statements.
-fn with_identity_steps(note: Problem, marked: &[&MarkedTable]) -> Problem {
-    let tables: Vec<&MarkedTable> = marked
-        .iter()
-        .copied()
-        .filter(|table| !table.identity_steps.is_empty())
-        .take(NAMED_TABLES)
-        .collect();
-    if tables.is_empty() {
-        return note;
-    }
-    tables
-        .iter()
-        .flat_map(|table| table.identity_steps.clone())
-        .fold(note, Problem::step)
-        .step(repair_step(&tables))
 }
 
 fn note(marked: &[&MarkedTable], remedy: &str) -> Option<Problem> {

@@ -287,38 +287,6 @@ fn a_migration_that_stays_invisible_is_described_from_the_wal() {
 }
 
 #[test]
-fn a_column_that_is_left_out_has_one_warning() {
-    let mut scene = scene("left_out");
-    let tables = ["initial", "streamed", "chunked"];
-    for table in tables {
-        scene.sql(&format!(
-            "create table {table} (id int primary key, area box, unwanted box,
-               twice int generated always as (id * 2) stored); insert into {table} values (1)"
-        ));
-    }
-    let connector = selecting(&mut scene, &tables)
-        .set("snapshot.include.collection.list", "public.initial")
-        .set("column.exclude.list", ".*unwanted")
-        .set("column.rule.mismatch.accept.list", "public.streamed.n");
-    let mut walpost = start(&scene, &connector);
-    scene.sql(
-        "insert into streamed values (2); alter table streamed add n int; delete from streamed",
-    );
-    let (name, url) = (&scene.name, format!("127.0.0.1:{}", walpost.port()));
-    let table = "public.(chunked|streamed)";
-    run(&["snapshot", name, "--url", &url, "--table", table, "--wait"]).expect(0);
-    tail(&scene, "streamed").at_least(5);
-    walpost.stop();
-    let log = walpost.log();
-    for column in ["streamed.area", "chunked.area"] {
-        let warning = format!("public.{column} is left out");
-        assert_eq!(log.matches(&warning).count(), 1, "{column}: {log}");
-    }
-    assert!(!log.contains("unwanted is left out"), "{log}");
-    assert!(!log.contains("twice is left out"), "{log}");
-}
-
-#[test]
 fn a_key_that_lacks_a_column_is_rejected_and_later_poison() {
     let mut scene = scene("lost_key");
     scene.sql(

@@ -38,10 +38,6 @@ const NEW_TOPIC: &str = "The remedy is a new topic and a snapshot. The present t
     creates its topics. See docs/change-events-tables.md#a-new-topic";
 const MOVES_WITHOUT_ROWS: &str = "its records move to the new topic too, but no incremental snapshot can publish its \
     existing rows there. To publish them, start once with snapshot.mode=always.";
-const KEY_OUTSIDE_IDENTITY: &str = "its key has columns outside the replica identity, so its first delete would \
-    outdate the new topic too.";
-const NO_WIDER_IDENTITY: &str = "Postgres would reject its updates with a wider identity, so first name only columns \
-    of its present identity in message.key.columns.";
 const REPAIRED_ROWS: &str = "a consumer can ignore a repair's records or count them twice; \
     see docs/change-events-consumers.md";
 
@@ -328,13 +324,6 @@ impl Advice<'_> {
         }
         for table in &needed.without_snapshot {
             out.paragraph(&format!("{}: {MOVES_WITHOUT_ROWS}", printable(table)));
-        }
-        for (table, steps) in &needed.identity_steps {
-            out.paragraph(&format!("{}: {KEY_OUTSIDE_IDENTITY}", printable(table)));
-            if steps.is_empty() {
-                out.paragraph(NO_WIDER_IDENTITY);
-            }
-            out.similar_steps(steps.to_vec());
         }
         out.similar_steps(needed.settings(self.connector));
         let purpose = "Restart the process. Once the connector streams";

@@ -6,9 +6,9 @@ use super::output::Outcome;
 use crate::common::diagnostic::Step;
 use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind};
+use crate::publish::new_topic_settings;
 use crate::verify::changes::{SnapshotEffect, Subject};
 
-const REGEX_ROUTER: &str = "org.apache.kafka.connect.transforms.RegexRouter";
 const OLD_KEYS: &str = "walpost cannot delete the records with its old keys, so consumers may keep deleted \
     rows, and have other rows twice";
 const MISSED_DELETES: &str = "its topic may lack deletes, which walpost cannot repair for this table, so \
@@ -26,9 +26,6 @@ pub(super) struct NewTopics<'a> {
     pub(super) tables: BTreeSet<&'a str>,
     /// The tables that move too, but whose existing rows no snapshot can publish.
     pub(super) without_snapshot: Vec<&'a str>,
-    /// By table, the statements without which its first delete would outdate the new topic. A table has none if
-    /// Postgres would then reject its updates.
-    pub(super) identity_steps: BTreeMap<&'a str, &'a [Step]>,
     /// Whether a snapshot of one of them publishes a column's default in place of NULL.
     pub(super) replaces_null: bool,
     present_topics: BTreeSet<&'a str>,
@@ -57,50 +54,13 @@ impl<'a> NewTopics<'a> {
                 needed.tables.insert(name);
             }
             needed.replaces_null |= matches!(source.snapshot, SnapshotEffect::ReplacesNull);
-            if let Some(steps) = &source.identity_steps {
-                needed.identity_steps.insert(name, steps);
-            }
         }
         needed
     }
 
     /// The settings of a last transform that appends `.v2` to the names of the topics.
     pub(super) fn settings(&self, connector: &SourceConnector) -> Vec<Step> {
-        let transforms = &connector.routing.transforms;
-        let mut aliases =
-            Vec::from_iter(transforms.iter().map(|transform| transform.alias.clone()));
-        let mut number = 2;
-        while aliases.contains(&format!("topic{number}")) {
-            number += 1;
-        }
-        let alias = format!("topic{number}");
-        aliases.push(alias.clone());
-        // A backslash would need another spelling in each file format.
-        let topics = Vec::from_iter(
-            self.present_topics
-                .iter()
-                .map(|topic| topic.replace('.', "[.]")),
-        );
-        let mut steps = vec![
-            Step::setting(
-                "To publish to a new topic whose name ends in .v2, set",
-                "transforms",
-                &aliases.join(","),
-            )
-            .manual(),
-        ];
-        for (option, value) in [
-            ("type", REGEX_ROUTER),
-            ("regex", &format!("^({})$", topics.join("|"))),
-            ("replacement", "$1.v2"),
-        ] {
-            steps.push(Step::setting(
-                "",
-                &format!("transforms.{alias}.{option}"),
-                value,
-            ));
-        }
-        steps
+        new_topic_settings(connector, self.present_topics.iter().copied())
     }
 }
 

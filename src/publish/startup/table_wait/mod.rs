@@ -23,6 +23,7 @@ use crate::observability::Awaited;
 use crate::offset::{OffsetStore, TableWait};
 use crate::postgres::{ServerIdentity, Session};
 use crate::publish::context::{Context, Learned};
+use crate::publish::key_refusals::JudgedTables;
 use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
 use crate::source::{
@@ -221,6 +222,8 @@ pub(in crate::publish) async fn table_problem(
     let mut problems = found.map_err(combine_failures)?;
     let findings = TableFindings::read(Catalog::new(session), connector).await?;
     problems.extend(findings.incomplete_keys.into_iter().map(Diagnostic::from));
+    let judged = Box::pin(JudgedTables::read(Catalog::new(session), connector)).await?;
+    problems.extend(judged.refusals.iter().map(Failure::diagnostic));
     if problems.is_empty() {
         match Box::pin(crate::mark::verify_tables(session, connector)).await {
             Err(failure) if failure.class() == Class::Config => problems.push(failure.diagnostic()),

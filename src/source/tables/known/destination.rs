@@ -1,5 +1,7 @@
 //! Where the connector's settings have sent a table's records, and what a change of those settings does to its topic.
 
+use std::collections::HashMap;
+
 use super::KnownTables;
 use super::facts::short_hash;
 use crate::observability::{MarkCause, MarkKind};
@@ -116,6 +118,14 @@ impl StoredDestination {
 impl KnownTables {
     pub(crate) fn destination(&self, oid: u32) -> Option<&StoredDestination> {
         self.definition(oid)?.destination.as_ref()
+    }
+
+    /// By OID, the hash of each table's topic.
+    pub(crate) fn topic_hashes(&self) -> HashMap<u32, u32> {
+        self.entries
+            .keys()
+            .filter_map(|oid| Some((*oid, self.destination(*oid)?.current.topic)))
+            .collect()
     }
 
     /// Stores that a filter drops every change of `table`. Its topic and key stay those of its last records.

@@ -117,12 +117,9 @@ impl KnownTables {
 
     /// Returns whether the offset must store the marks again.
     pub(crate) fn add_streamed_causes(&mut self, causes: StreamedCauses) -> bool {
-        let mut must_store = false;
+        let must_store = !causes.is_empty();
         for ((oid, cause), lsn) in causes {
-            let is_new = self.raise(oid, cause, lsn.as_u64());
-            // Each further delete would rewrite the state of all tables. Its LSN is not needed, because no comparison
-            // accepts a table while its key is outside the replica identity.
-            must_store |= is_new || cause != MarkCause::KeyInvented;
+            self.raise(oid, cause, lsn.as_u64());
         }
         must_store
     }
@@ -243,7 +240,6 @@ impl KnownTables {
                     no_snapshot: None,
                     awaits_snapshot: false,
                     no_repair: None,
-                    identity_steps: Vec::new(),
                 };
                 marked.insert(oid, table);
             }

@@ -118,6 +118,4 @@ pub(crate) struct CapturedTables {
     pub(crate) widening_step: Option<Step>,
     /// `None` if the publication does not exist.
     pub(crate) options: Option<PublicationOptions>,
-    /// By OID, the tables whose record key has columns outside the replica identity, with the steps that end that.
-    pub(crate) identity_steps: BTreeMap<u32, Vec<Step>>,
 }

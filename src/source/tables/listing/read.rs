@@ -13,7 +13,6 @@ use super::key::usable_key;
 use super::origin::{Additions, Origin, read_origins};
 use super::partitioned::PartitionedTable;
 use super::{CapturedTable, CapturedTables, Exposure};
-use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
 use crate::offset::OwnTables;
@@ -21,7 +20,6 @@ use crate::postgres::{ReadTransaction, Session};
 use crate::source::catalog::{Catalog, CatalogListing, Publication, Selection, Table, TableName};
 use crate::source::change_events::publication::{takes_every_table, widening_step};
 use crate::source::listing::Restarts;
-use crate::source::publication::replica_identity::key_identity_steps;
 use crate::source::tables::detached::UnpublishedTable;
 use crate::source::tables::known::options::PublicationOptions;
 use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
@@ -84,8 +82,6 @@ async fn list(
 struct CatalogRows {
     newest_oid: u32,
     publication: Publication,
-    /// All publications of the database.
-    publications: Vec<Publication>,
     selection: Selection,
     selected: Vec<Table>,
     senders: Senders,
@@ -135,7 +131,6 @@ impl CatalogRows {
             origins: read_origins(catalog, &publication, &senders.tables).await?,
             definitions: DefinitionRows::read(catalog, &senders.tables).await?,
             attached: AttachedPartitions::read(session, &publication, &senders.tables).await?,
-            publications: catalog.publications(None).await?,
             newest_oid,
             publication,
             selection,
@@ -170,7 +165,6 @@ impl CatalogRows {
             senders,
         )?;
         let enum_labels = self.definitions.enum_labels(&definitions);
-        let identity_steps = self.identity_steps(&definitions);
         let tables = senders.iter().zip(definitions);
         let tables = tables
             .filter_map(|(table, definition)| self.table(connector, routing, table, definition));
@@ -189,27 +183,7 @@ impl CatalogRows {
             widening_step: widening_step(connector, publication),
             options: (!publication.name.is_empty())
                 .then(|| PublicationOptions::of(publication, connector)),
-            identity_steps,
         })
-    }
-
-    fn identity_steps(&self, definitions: &[TableDefinition]) -> BTreeMap<u32, Vec<Step>> {
-        let mut by_table = BTreeMap::new();
-        for (table, definition) in self.senders.tables.iter().zip(definitions) {
-            let columns = &definition.relation.columns;
-            let key: Vec<&str> = definition
-                .shape
-                .key
-                .iter()
-                .map(|at| columns[*at].name.as_str())
-                .collect();
-            if let Some(steps) =
-                key_identity_steps(table, &key, &self.publication, &self.publications)
-            {
-                by_table.insert(table.oid, steps);
-            }
-        }
-        by_table
     }
 
     fn unpublished_roots(&self, connector: &SourceConnector) -> Vec<UnpublishedTable> {
