@@ -188,7 +188,7 @@ fn a_default_that_fills_existing_rows_is_logged_once() {
 }
 
 #[test]
-fn tables_that_share_a_topic_are_named_also_when_one_appears_later() {
+fn tables_that_share_a_topic_are_refused_also_when_one_appears_later() {
     const SHARED: [&str; 3] = ["public.订单", "public.客户", "share the topic"];
     let mut scene = fresh();
     scene.sql("create table 订单 (id int primary key)");
@@ -197,20 +197,17 @@ fn tables_that_share_a_topic_are_named_also_when_one_appears_later() {
     let mut walpost = start(&scene, &connector);
     assert!(!walpost.log().contains(SHARED[2]), "{}", walpost.log());
     scene.sql("create table 客户 (id int primary key); alter table 订单 add n int default 1");
-    check(&scene, &connector).expect(0).warns(&SHARED);
-    for mode in ["--print-sql", "--install"] {
+    check(&scene, &connector).expect(2).says(&SHARED);
+    for (mode, code) in [("--print-sql", 0), ("--install", 2)] {
         let tables = ["--table", "订单", "--table", "客户"];
         let arguments = [&["--change-events", mode], &tables[..]].concat();
-        init(&scene, &arguments).expect(0).says(&SHARED);
+        init(&scene, &arguments).expect(code).says(&SHARED);
     }
     walpost.check_catalog();
-    walpost.wait_complaint(&SHARED);
-    // The same periodic check finds this while the connector runs.
     walpost.wait_complaint(&["column n was added to public.订单"]);
-    walpost.stop();
-    let mut walpost = start(&scene, &connector);
-    assert!(walpost.log().contains(SHARED[2]), "{}", walpost.log());
-    walpost.stop();
+    scene.sql("insert into 客户 values (1)");
+    walpost.expect_exit(2, &SHARED);
+    spawn(&scene, &connector).expect_exit(2, &SHARED);
 }
 
 #[track_caller]
@@ -277,20 +274,14 @@ fn check_names_a_lost_restriction_and_has_no_statement_that_exposes_the_table() 
 fn every_start_logs_each_warning_of_check_about_records() {
     let mut scene = scene("start_warnings");
     scene.sql(
-        "create table outside (id int primary key, tenant int not null);
-         create table shifted (id int primary key deferrable); alter table shifted replica identity full;
-         create table keyless (id int); alter table keyless replica identity full;
+        "create table keyless (id int); alter table keyless replica identity full;
          create table odd (id int primary key, twice int generated always as (id * 2) stored, query tsquery,
                            rank int default 1, weights float8[], flags bool[] not null, secret int);
          create table parts (id int primary key) partition by range (id);
          create table part partition of parts default; alter table parts replica identity full",
     );
     let connector = connector(&scene)
-        .set(
-            "table.include.list",
-            "public.(orders|outside|shifted|keyless|odd|parts)",
-        )
-        .set("message.key.columns", "public.outside:tenant,id")
+        .set("table.include.list", "public.(orders|keyless|odd|parts)")
         .set("column.exclude.list", "public.odd.secret")
         .set("skip.messages.without.change", "true");
     let arguments = ["check", "--format", "json"];
@@ -302,7 +293,7 @@ fn every_start_logs_each_warning_of_check_about_records() {
         .filter(|finding| finding["subject"] == "records" && finding["result"] == "warn")
         .map(|finding| finding["message"].as_str().unwrap())
         .collect();
-    for text in ["outside the replica identity", "is deferrable", "null key"] {
+    for text in ["has no effect on", "null key"] {
         assert!(
             warnings.iter().any(|warning| warning.contains(text)),
             "{text}: {report:#}"
@@ -319,7 +310,7 @@ fn every_start_logs_each_warning_of_check_about_records() {
 }
 
 #[test]
-fn a_locked_table_does_not_keep_a_start_from_warning_of_a_deferrable_key() {
+fn a_locked_table_does_not_keep_a_start_from_judging_a_deferrable_key() {
     let mut scene = fresh();
     scene.sql("create table orders (id int primary key deferrable)");
     let connector = connector(&scene);
@@ -335,15 +326,14 @@ fn a_locked_table_does_not_keep_a_start_from_warning_of_a_deferrable_key() {
     );
 
     scene.sql("alter table orders replica identity full");
-    start(&scene, &connector).stop();
+    let named = connector
+        .clone()
+        .set("message.key.columns", "public.orders:id");
+    start(&scene, &named).stop();
     scene.sql("begin; lock table orders");
-    let mut walpost = spawn(&scene, &connector);
+    spawn(&scene, &connector).expect_exit(2, &["public.orders is deferrable"]);
+    let mut walpost = spawn(&scene, &named);
     walpost.wait_log("does not look for TOAST values");
-    assert!(
-        walpost
-            .wait_code("key_unreliable")
-            .contains("public.orders is deferrable")
-    );
     scene.sql("commit");
     walpost.wait_streaming();
     walpost.stop();

@@ -230,6 +230,7 @@ fn citext_is_masked_and_a_rule_without_effect_is_named() {
 
     let remedied = connector
         .without("column.truncate.to.2.chars")
+        .set("replica.identity.autoset.values", "public.item:FULL")
         .set("column.exclude.list", "public.item.(ssn|extra)")
         .set("message.key.columns", "public.item:id");
     let warnings = check(&remedied).expect(0).warnings();

@@ -15,6 +15,7 @@ mod names;
 mod oracle;
 mod publication;
 mod records;
+mod refused_keys;
 mod released_offset;
 mod schema_changes;
 mod status;

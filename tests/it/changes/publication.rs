@@ -91,7 +91,9 @@ fn a_table_without_an_identity_is_rejected_before_anything_changes() {
          create table loose (id int) partition by range (id);
          create table loose_1 partition of loose default",
     );
-    let connector = every_table(&scene).set("snapshot.mode", "no_data");
+    let connector = every_table(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("message.key.columns", "public.deferred:id");
     let autoset = connector.clone().set(AUTOSET, "public.orders:FULL");
     spawn(&scene, &autoset).expect_exit(2, &[NO_IDENTITY, "public.log"]);
     assert_unchanged(&mut scene);
@@ -115,7 +117,6 @@ fn a_table_without_an_identity_is_rejected_before_anything_changes() {
         scene.sql(&format!("delete from {table}"));
     }
     walpost.allow(NO_IDENTITY);
-    walpost.allow("the key of public.deferred is deferrable");
     walpost.stop();
 }
 
@@ -458,7 +459,7 @@ fn check_names_what_will_surprise_consumers() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
     let mut scene = Scene::bare("surprises", postgres, Kafka::shared());
     scene.sql(
-        "create table plain (id int primary key, code varchar(20));
+        "create table plain (id int primary key, code varchar(20)); alter table plain replica identity full;
          create table small (id int primary key, note text); insert into small values (1, 'a');
          create table docs (id int primary key, body text, hidden text);
          alter table docs alter body set storage external;
@@ -471,7 +472,6 @@ fn check_names_what_will_surprise_consumers() {
         .set("column.exclude.list", "public.docs.hidden");
     let checked = check(&scene, &connector).expect(0).warns(&[
         "change events of public.log have a null key",
-        "outside the replica identity in public.plain (code),",
         "instead of it in public.docs (body) Compaction",
         "MB, and max_slot_wal_keep_size is 1 MB",
     ]);
@@ -487,6 +487,7 @@ fn check_names_what_will_surprise_consumers() {
         .says(&["cannot be read incrementally reads about 0 MB"]);
     let hidden_key = incremental
         .set("message.key.columns", "public.docs:body")
+        .set(AUTOSET, "public.docs:FULL")
         .set("column.exclude.list", "public.docs.id");
     check(&scene, &hidden_key).warns(&["cannot be read incrementally"]);
 

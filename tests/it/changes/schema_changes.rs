@@ -188,7 +188,7 @@ fn a_truncate_in_a_compacted_topic_names_its_remedy() {
 }
 
 #[test]
-fn check_warns_of_deferrable_keys_generated_columns_and_partitions() {
+fn check_refuses_a_deferrable_key_and_warns_of_generated_columns_and_partitions() {
     let mut scene = scene("warnings");
     scene.sql(
         "create table ranks (id int primary key deferrable, code int not null unique);
@@ -198,14 +198,16 @@ fn check_warns_of_deferrable_keys_generated_columns_and_partitions() {
          create table part partition of parts default; alter table parts replica identity full",
     );
     let connector = connector(&scene).set("table.include.list", "public.(ranks|sums|parts)");
+    check(&scene, &connector)
+        .expect(2)
+        .says(&["the key of public.ranks is deferrable"]);
+    let connector = connector.set("message.key.columns", "public.ranks:code");
     check(&scene, &connector).expect(0).warns(&[
-        "the key of public.ranks is deferrable",
         "on each partition: public.part)",
     ]);
     check(&scene, &connector).says(&["public.sums (twice) lack those generated columns"]);
     scene.sql("alter table part replica identity full");
     let connector = connector
-        .set("message.key.columns", "public.ranks:code")
         .set("column.exclude.list", "public.sums.twice")
         .set("column.rule.mismatch.strategy", "fail");
     let warnings = check(&scene, &connector).expect(0).warnings();

@@ -68,7 +68,7 @@ fn redirected(scene: &Scene) -> Connector {
         .set("transforms.route.replacement", "$1.other")
 }
 
-/// Its key has a column that deletes lack.
+/// Its key has a column that deletes lack, which only earlier releases have accepted.
 fn invented(scene: &Scene) -> Connector {
     plain(scene, "invented").set("message.key.columns", "public.orders:note,id")
 }
@@ -130,7 +130,6 @@ pub(super) fn record(release: &Path) {
     scene.sql("insert into orders values (2, 'b')");
     let first_runs = [
         plain(&scene, "redirected"),
-        invented(&scene),
         plain(&scene, "rekeyed"),
         dropping(&scene, "dropping"),
         dropping(&scene, "keeping"),
@@ -148,7 +147,6 @@ pub(super) fn record(release: &Path) {
 /// With the settings of the recorder's last runs, a checksum that is computed differently would add a cause.
 fn expect_recorded_marks(scene: &mut Scene) {
     expect_causes(scene, &redirected(scene), &["rows_unsent"]);
-    expect_causes(scene, &invented(scene), &["key_invented"]);
     expect_causes(scene, &dropping(scene, "dropping"), &[]);
     expect_causes(scene, &plain(scene, "unskipped"), &["changes_unpublished"]);
 }
@@ -187,6 +185,15 @@ fn the_settings_that_every_release_has_stored_are_compared_with_the_present_ones
             }
         });
         expect_recorded_marks(&mut scene);
+        // The keys with `note` need it.
+        scene.sql("alter table orders replica identity full");
+        if std::fs::read_to_string(&file)
+            .unwrap()
+            .contains("_invented")
+        {
+            let connector = invented(&scene);
+            expect_causes(&mut scene, &connector, &["key_invented"]);
+        }
         expect_marks_of_other_settings(&mut scene);
         expect_repair_under_the_former_name(&mut scene);
     }

@@ -179,7 +179,7 @@ fn keys_are_compared_as_their_index_compares_them() {
         scene.sql(&format!(
             "create table {table} (n int not null default 1, code {kind} not null, note text);
              create unique index {table}_key on {table} (n, code {order}) include (note);
-             alter table {table} replica identity using index {table}_key"
+             alter table {table} replica identity full"
         ));
     }
     let readable = ["collated", "classed", "patterns"];

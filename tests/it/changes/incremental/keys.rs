@@ -172,7 +172,7 @@ fn a_table_is_refused_if_a_delete_could_hit_another_row() {
          create table texts (id int, n int, primary key (id, n)); create table masked (id int primary key);
          create table routed (id int primary key, aggregatetype text, aggregateid text, payload text);
          create table renamed (id int primary key, ssn text);
-         alter table keyless replica identity full",
+         alter table keyless replica identity full; alter table rekeyed replica identity full",
     );
     let mut connector = every_table(&scene)
         .set("time.precision.mode", "connect")

@@ -88,7 +88,9 @@ fn a_table_without_a_usable_key_is_refused_with_the_cause() {
         "create table log (id int); alter table log replica identity full;
          create table loose (id int unique); alter table loose replica identity full",
     );
-    let connector = without_rows(&scene).set("table.include.list", "public.*");
+    let connector = without_rows(&scene)
+        .set("table.include.list", "public.*")
+        .set("message.key.columns", "public.loose:id");
     let mut walpost = start(&scene, &connector).allowing("has failed");
     for (table, cause) in [
         ("log", "no primary key"),

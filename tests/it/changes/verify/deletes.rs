@@ -1,15 +1,13 @@
-//! A delete that is not published, or that has another key than its row, outdates the topic until the steps are taken.
-
-use serde_json::Value;
+//! A delete that is not published outdates the topic until the steps are taken.
 
 use super::marks::marks;
 use super::{Site, counts};
 use crate::changes::incremental::assert_fold_is_table;
-use crate::changes::{connector, scene, scene_on, summary, topic};
+use crate::changes::{connector, scene, scene_on};
 use crate::support::advice::{Follower, Step, paste};
 use crate::support::connector::write_files;
 use crate::support::table_oracle::problems;
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
+use crate::support::{Connector, Postgres, Scene, Walpost};
 
 const ROWS: &str = "insert into orders values (1, 'a'), (2, 'b'), (3, 'c')";
 const UNPUBLISHED: [&str; 1] = ["orders changes_unpublished"];
@@ -46,17 +44,6 @@ fn follow_until_well(site: &mut Site, follower: &mut Follower) {
         status["verdict"],
         follower.transcript
     );
-}
-
-/// The steps of the problem that concerns the replica identity.
-fn identity_steps(site: &mut Site) -> Vec<Step> {
-    wait::value("the status names the replica identity", wait::SOON, || {
-        let status: Value = site.walpost.get("/status").json();
-        problems(&status)
-            .iter()
-            .find(|problem| problem.to_string().contains("First put the key's columns"))
-            .map(Step::listed_in)
-    })
 }
 
 #[test]
@@ -189,85 +176,4 @@ fn a_comparison_gives_the_steps_that_add_an_operation_to_the_publication() {
         assert_fold_is_table(&mut site.scene, "orders");
         follow_until_well(&mut site, &mut follower);
     }
-}
-
-#[test]
-fn a_delete_with_an_invented_key_outdates_the_topic() {
-    let keyed = |file: Connector| file.set("message.key.columns", "public.orders:note,id");
-    let mut site = start(scene("invented"), keyed);
-    site.walpost.wait_code("key_unreliable");
-    site.deliver("insert into orders values (4, 'd'); update orders set note = note");
-    assert!(marks(&mut site).is_empty());
-
-    site.deliver("delete from orders where id = 2");
-    assert_eq!(marks(&mut site), ["orders key_invented"]);
-    site.walpost.stop();
-    let mut follower = start_with_operator(&mut site);
-    site.walpost.wait_streaming();
-    let steps = identity_steps(&mut site);
-    assert_eq!(
-        steps[0].text,
-        r#"ALTER TABLE ONLY "public"."orders" REPLICA IDENTITY FULL;"#
-    );
-    let new_topic = format!("{}.v2", site.topic("orders"));
-    site.scene.kafka.create_topic(&new_topic, 1, &[]);
-    follow_until_well(&mut site, &mut follower);
-    site.deliver("delete from orders where id = 3");
-    assert!(marks(&mut site).is_empty());
-    let mut tail = site.scene.follow(&[&new_topic]);
-    let records = tail.complete();
-    assert_eq!(summary(records), "r1 r3 r4 d3 -3");
-    assert_eq!(records[1].key, records[4].key);
-}
-
-#[test]
-fn a_primary_key_outside_the_identity_is_repaired_by_the_steps() {
-    let mut scene = scene("other_identity");
-    scene.sql(
-        "alter table orders alter note set not null; create unique index notes on orders (note);
-         alter table orders replica identity using index notes",
-    );
-    let mut site = start(scene, |file| file);
-    site.walpost.stop();
-    let mut follower = start_with_operator(&mut site);
-    site.walpost.wait_streaming();
-    site.deliver("update orders set note = 'z', id = 9 where id = 2");
-    assert_eq!(marks(&mut site), ["orders key_invented"]);
-    follow_until_well(&mut site, &mut follower);
-    assert_fold_is_table(&mut site.scene, "orders");
-}
-
-#[test]
-fn beside_a_column_list_the_steps_keep_the_applications_updates_working() {
-    let mut scene = Scene::bare("listed_key", Postgres::at_least(15, &[]), Kafka::shared());
-    scene.sql(
-        "create table orders (id int primary key, note text not null, secret text);
-         create table unlisted (id int primary key, note text not null); insert into unlisted values (1, 'a');
-         create publication others for table orders (id, note), unlisted (id)",
-    );
-    for table in ["orders", "unlisted"] {
-        scene.kafka.create_topic(&topic(&scene, table), 1, &[]);
-    }
-    let mut site = start(scene, |file| {
-        file.set("table.include.list", "public.(orders|unlisted)")
-            .set("message.key.columns", "public.(orders|unlisted):note,id")
-    });
-    site.deliver("delete from orders where id = 2; delete from unlisted");
-    assert_eq!(
-        marks(&mut site),
-        ["orders key_invented", "unlisted key_invented"]
-    );
-    let mut steps = identity_steps(&mut site);
-    assert!(steps.pop().unwrap().text.contains("verify --repair"));
-    assert_eq!(steps.len(), 2, "{steps:?}");
-    for step in steps {
-        assert!(
-            step.text.contains(r#""orders""#) && !step.text.contains("FULL"),
-            "{step:?}"
-        );
-        site.scene.sql(&step.text);
-    }
-    site.verify(&["--dismiss"]).expect(0);
-    site.deliver("update orders set note = 'new' where id = 1; delete from orders where id = 3");
-    assert!(marks(&mut site).is_empty());
 }

@@ -199,20 +199,6 @@ fn old_keys_that_cannot_be_deleted_lead_to_a_new_topic() {
 }
 
 #[test]
-fn a_new_topic_gets_the_deletes_of_a_key_that_was_outside_the_identity() {
-    let mut site = site("set_identity", |file| file);
-    site.scene.sql("alter table item replica identity default");
-    restart_with(&mut site, |file| {
-        file.set("message.key.columns", "public.item:tenant,id")
-    });
-    assert_eq!(marks(&mut site), ["item key_changed"]);
-    assert_steps_correct(&mut site, "", ".v2");
-    site.deliver("delete from item where id <= 3");
-    assert!(marks(&mut site).is_empty());
-    assert_eq!(live_rows(&site, ".v2").len(), 6);
-}
-
-#[test]
 fn a_new_topic_gets_the_rows_of_all_tables_that_shared_the_earlier_one() {
     let mut site = site("set_shared", |file| file.set("snapshot.mode", "no_data"));
     site.walpost.stop();

@@ -244,8 +244,7 @@ impl<'a> Round<'a> {
             self.restart();
             self.expect_no_silent_difference("after a restart")?;
         }
-        // Further writes show whether the steps have removed the cause. They can also bring a new problem, as does
-        // the first delete whose key is outside the replica identity.
+        // Further writes show whether the steps have removed the cause. They can also bring a new problem.
         let mut passes = 0;
         let probe = loop {
             self.operate(Follower::follow)?;
