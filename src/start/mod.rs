@@ -8,6 +8,7 @@
 //! Steps 2 and 3 do no I/O, and `plan_tests` enumerates their inputs. A new rule belongs there, and any query for
 //! it in step 1 or in `publish/startup/probes`.
 
+mod changes_before_slot;
 mod clones;
 mod decision;
 mod existing_rows;
@@ -25,6 +26,7 @@ mod rules;
 pub(crate) mod slot_owner;
 mod takeover;
 
+pub(crate) use changes_before_slot::ChangesBeforeSlot;
 pub(crate) use decision::{Decision, Policy, SlotFate};
 pub(crate) use facts::{StartupFacts, location, server_facts, slot_facts};
 pub(crate) use gap_request::{GapRequest, SlotContent, SlotStart, WalHistory};

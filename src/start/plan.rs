@@ -1,5 +1,6 @@
 //! The whole plan of a start, as a pure function of the facts. It uses no connection and no clock.
 
+use super::changes_before_slot::first_snapshot;
 use super::decision::{Decision, Policy, SlotFate};
 use super::existing_rows::loss_if_rows_exist;
 use super::probes::{Answers, Probe};
@@ -41,6 +42,8 @@ pub(crate) struct Plan {
     pub(crate) gap: Option<LogCode>,
     /// The start passes a gap in change events, so their topics may lack deletes.
     pub(crate) raises_gap_loss: bool,
+    /// The snapshot is the first one of change events whose slot has no offset.
+    pub(crate) fills_topics: bool,
     /// A new reason why Kafka may lack the existing rows.
     pub(crate) existing_rows_loss: Option<ExistingRowsLoss>,
 }
@@ -141,6 +144,13 @@ pub(crate) fn plan(
         decision = rows_before_slot::decide(rows, confirmed, request.connector).unwrap_or(decision);
         supplement = Some(confirmed);
     }
+    let first = first_snapshot(facts, request.connector, &decision, answers)?;
+    let fills_topics = first.is_some();
+    let mut may_lack_deletes = false;
+    if let Some(first) = first {
+        decision = first.decision;
+        may_lack_deletes = first.may_lack_deletes;
+    }
     let recovery = Recovery::plan(facts, request, &decision, answers)?;
 
     // A dry run of a recovery reports only the rows to publish.
@@ -153,8 +163,8 @@ pub(crate) fn plan(
     };
 
     let gap = facts.gap(policy).ok().and_then(|(gap, _)| gap);
-    let raises_gap_loss =
-        facts.mode == Mode::ChangeEvents && passes_gap(facts, &decision, gap.is_some());
+    let raises_gap_loss = may_lack_deletes
+        || (facts.mode == Mode::ChangeEvents && passes_gap(facts, &decision, gap.is_some()));
     let start = match recovery {
         Some(recovery) => Start::Recover(Box::new(recovery)),
         None => Start::Decided(decision),
@@ -165,6 +175,7 @@ pub(crate) fn plan(
     };
     Ok(Plan {
         raises_gap_loss,
+        fills_topics,
         // An unfinished snapshot is repeated whatever has become of its slot.
         gap: gap
             .filter(|_| !facts.has_unfinished_snapshot())

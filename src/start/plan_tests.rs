@@ -388,6 +388,9 @@ impl Case<'_> {
                 Probe::RowsBeforeSlot { .. } => {
                     answers.rows_before_slot = Some(RowsBeforeSlot::MaybePublished);
                 }
+                Probe::ChangesBeforeSlot => {
+                    answers.changes_before_slot = Some(crate::start::ChangesBeforeSlot::default());
+                }
                 Probe::Divergence { .. } => answers.diverged_by_ms = Some(i64::MAX),
             }
         }

@@ -1,8 +1,8 @@
 //! The costly queries that run only if the plan depends on them, and their results.
 //! `publish/startup/probes` runs them.
 
-use super::RowsBeforeSlot;
 use super::plan::NoPlan;
+use super::{ChangesBeforeSlot, RowsBeforeSlot};
 use crate::common::lsn::Lsn;
 use crate::offset::Horizon;
 
@@ -16,6 +16,8 @@ pub(crate) enum Probe {
     Rows,
     /// Whether the outbox has rows that the slot lacks from its `confirmed` LSN on, and whether Kafka may have them.
     RowsBeforeSlot { confirmed: Lsn },
+    /// What the topics of change events and the catalog show of the time before a slot without an offset.
+    ChangesBeforeSlot,
     /// A time by which the server was writing WAL of its own.
     Divergence { was_promoted: bool },
 }
@@ -27,6 +29,7 @@ pub(crate) struct Answers {
     pub(crate) late_tables: Option<Box<FoundLateTables>>,
     pub(crate) has_rows: Option<bool>,
     pub(crate) rows_before_slot: Option<RowsBeforeSlot>,
+    pub(crate) changes_before_slot: Option<ChangesBeforeSlot>,
     pub(crate) diverged_by_ms: Option<i64>,
 }
 
@@ -60,6 +63,11 @@ impl Answers {
         }
         self.rows_before_slot
             .ok_or(NoPlan::Needs(Probe::RowsBeforeSlot { confirmed }))
+    }
+
+    pub(super) fn changes_before_slot(&self) -> Result<ChangesBeforeSlot, NoPlan> {
+        self.changes_before_slot
+            .ok_or(NoPlan::Needs(Probe::ChangesBeforeSlot))
     }
 
     pub(super) fn diverged_by_ms(&self, was_promoted: bool) -> Result<i64, NoPlan> {

@@ -12,7 +12,7 @@ use super::open_stream::{StreamOrigin, read_slot};
 use super::snapshot::TableView;
 use super::table_wait::{self, deleted_rows};
 use super::{Prepared, catch_up, slot_creation, slot_replay, snapshot, source_time};
-use crate::common::diagnostic::Diagnostic;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
@@ -106,7 +106,9 @@ pub(super) async fn set_up(
             Next::Snapshot(PendingSnapshot::set_up(context, ready, plan.slot).await?)
         }
         Start::Decided(Decision::SnapshotAgain { slot, reason }) => {
-            if matches!(plan.slot, SlotAction::Supplement(_)) {
+            if plan.fills_topics && plan.raises_gap_loss {
+                warn_of_earlier_records(reason);
+            } else if plan.fills_topics || matches!(plan.slot, SlotAction::Supplement(_)) {
                 info!("{reason}");
             } else {
                 log_repeated_snapshot(context, reason, slot, plan.gap);
@@ -139,6 +141,20 @@ pub(super) async fn set_up(
             return Err(Failure::internal("the plan allows no start"));
         }
     }))
+}
+
+fn warn_of_earlier_records(reason: String) {
+    let repair = Step::walpost(
+        "Once the connector streams, publish any missing deletes",
+        &["verify", "--repair"],
+    );
+    let warning = Diagnostic::new(reason)
+        .detail(
+            "The topics have had records. If the slot is newer than those, the deletes in between are missing, \
+             also after the snapshot.",
+        )
+        .step(repair.once_streaming());
+    warn!(LogCode::SnapshotRepeated, message = warning.as_field());
 }
 
 fn log_repeated_snapshot(context: &Context, reason: String, slot: SlotFate, gap: Option<LogCode>) {

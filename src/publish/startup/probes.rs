@@ -11,6 +11,7 @@ use crate::source::{Catalog, Server, may_have_rows};
 use crate::start::{
     Answers, FoundLateTables, NoPlan, Plan, Probe, Request, Start, StartupFacts, plan,
 };
+use crate::verify::changes::find_changes_before_slot;
 use crate::verify::outbox::horizon::{LateTables, postpone_recovery};
 use crate::verify::outbox::recovery::lacks_transactions;
 use crate::verify::outbox::{Comparison, find_rows_before_slot};
@@ -55,6 +56,10 @@ async fn run_probe(
         Probe::RowsBeforeSlot { confirmed } => {
             let found = Box::pin(find_rows_before_slot(session, connector, confirmed)).await;
             answers.rows_before_slot = Some(found.map_err(offer_streaming)?);
+        }
+        Probe::ChangesBeforeSlot => {
+            let found = Box::pin(find_changes_before_slot(connector)).await?;
+            answers.changes_before_slot = Some(found);
         }
         Probe::Divergence { was_promoted } => {
             let server = Server::new(session);

@@ -17,6 +17,7 @@
 //! Kafka can remove records during step 3. Records below the final log start offset are therefore ignored, and the
 //! record of each orphaned key is read again, because compaction may have removed it together with its tombstone.
 
+mod before_slot;
 mod cells;
 mod decoder;
 mod encoder;
@@ -45,6 +46,7 @@ mod waits;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub(crate) use before_slot::find_changes_before_slot;
 #[cfg(feature = "fuzzing")]
 pub(crate) use decoder::check_change_keys;
 use evidence::ComparedRoot;

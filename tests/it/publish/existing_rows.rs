@@ -134,10 +134,48 @@ fn an_abandoned_snapshot_needs_a_whole_one_or_a_dismissal() {
 }
 
 #[test]
-fn change_events_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_table() {
+fn change_events_on_a_slot_without_an_offset_get_a_snapshot() {
+    let mut scene = changes::scene("filled");
+    let worker = scene.worker();
+    let file = changes::connector(&scene);
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "insert into orders values (1), (2); create publication {name} for table orders"
+    ));
+    let create_slot = "select pg_create_logical_replication_slot(current_database(), 'pgoutput')";
+    scene.sql(create_slot);
+    let mut walpost = Walpost::start(&worker, &[&file]);
+    walpost.wait_streaming();
+    assert!(connector(&mut walpost)["loss_causes"][0].is_null());
+    stop(&mut scene, walpost);
+    assert_eq!(summary(&scene.records("public.orders")), "r1 r2");
+
+    // No slot has this delete.
+    scene.drop_slot();
+    run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);
+    scene.sql("delete from orders where id = 2");
+    scene.sql(create_slot);
+    let mut walpost = Walpost::start(&worker, &[&file]).allowing_any_warning();
+    walpost.wait_streaming();
+    let url = url(&mut walpost);
+    run(&["status", &url])
+        .expect(3)
+        .says(&["deletes may be missing"]);
+    run_files(&["verify", "--repair", "--url", &url], &worker, &[&file]).expect(0);
+    assert_eq!(summary(&scene.records("public.orders")), "r1 r2 r1 d2 -2");
+    assert!(connector(&mut walpost)["loss_causes"][0].is_null());
+    walpost.stop();
+}
+
+#[test]
+fn unguarded_rules_on_a_slot_made_by_hand_need_a_repair_or_a_snapshot_of_every_table() {
     let mut scene = changes::scene("doubt");
     let worker = scene.worker();
-    let file = changes::connector(&scene).without("table.include.list");
+    scene.sql("create table hidden (id int primary key)");
+    let file = changes::connector(&scene)
+        .without("table.include.list")
+        .set("table.exclude.list", "public.hidden")
+        .set("column.rule.mismatch.strategy", "warn");
     let name = scene.name.clone();
     scene.sql(&format!(
         "insert into orders values (1); create table more (id int primary key); insert into more values (7);
