@@ -49,15 +49,16 @@ pub(in super::super) static OWN: Family = Family {
         works(
             "migration.strategy",
             Kind::Choice(&["report", "snapshot", "log"]),
-            "report",
+            "snapshot",
             "With change events, what follows a [migration that leaves a topic outdated](table-changes.md#changes-without-events): \
-             the status asks for attention, stale values also get an incremental snapshot, or only a warning is logged.",
+             the status asks for attention, stale values and a renamed topic also get an incremental snapshot, or only a \
+             warning is logged.",
         ),
         works(
             "migration.snapshot.max.rows",
             Kind::Number(0, i64::MAX),
             "1000000",
-            "Tables with more rows are only reported under `migration.strategy=snapshot`.",
+            "A table with more rows gets no automatic snapshot for its stale values, and is only reported.",
         ),
         works(
             "migration.pruned.tables",
@@ -201,7 +202,7 @@ pub(in super::super) static OWN: Family = Family {
             "With a slot but no stored offset: stream from the slot, or snapshot as Debezium \
              does, which misses rows deleted before the snapshot. If unset, an outbox publishes the \
              rows that the slot lacks, or has a gap if its topics have had records. With change \
-             events, the connector streams and asks for attention.",
+             events, the connector first publishes the slot's changes and the existing rows.",
         ),
         works(
             "snapshot.method",

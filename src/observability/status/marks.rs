@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum MarkCause {
     ColumnAdded = 0,
     ColumnRenamed = 1,
+    /// Also a rewrite by `ALTER COLUMN … TYPE … USING` that keeps the type.
     ColumnRetyped = 2,
     ColumnReplaced = 3,
     LabelRenamed = 4,

@@ -50,7 +50,7 @@ pub(super) fn log_finding(table: &str, finding: &Finding) {
             LogCode::RowsChangedWithoutEvents,
             Diagnostic::new(what).detail(
                 "Postgres sends no change for that, so the records of existing rows are stale until a \
-                 snapshot or a repair. With migration.strategy=snapshot, walpost takes that snapshot itself.",
+                 snapshot or a repair. The status says whether walpost takes that snapshot itself.",
             ),
             "Publish the current values",
         ),

@@ -5,10 +5,7 @@
 //! their results are therefore stored once for each tenth of the tables, and a restart repeats the automatic ones
 //! since then.
 //!
-//! A table gets no automatic snapshot if it hides a column, because the migration may have added another secret or
-//! defeated a mask. Nor does it if it has a nullable column with a default while the connector publishes defaults
-//! for NULL, if its key has changed, if it is configured without snapshots, if a comparison has found differing
-//! rows, or above `migration.snapshot.max.rows`.
+//! `KnownTables::snapshot_obstacle` decides which tables get no automatic snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,9 +21,9 @@ use crate::config::{MigrationStrategy, SnapshotRequest, SourceConnector};
 use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
 use crate::publish::requests::SnapshotReceipt;
 use crate::records::record_shape;
-use crate::source::incremental::{Range, Wanted};
+use crate::source::incremental::{Plan, Range, Wanted};
 use crate::source::row::Change;
-use crate::source::tables::{CapturedTables, ComparisonResult, LayoutEffect};
+use crate::source::tables::{CapturedTable, CapturedTables, ComparisonResult, LayoutEffect};
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);
@@ -222,6 +219,15 @@ impl IncrementalSnapshots {
             return;
         };
         let connector = &self.connector;
+        // Only a listing decides whether a new column beside a hidden one may be published unasked.
+        if job.follows_migration
+            && !planned.is_bound
+            && has_unlisted_column(&planned.plan, self.catalog.tables())
+        {
+            self.cycle.abandon_job();
+            self.cycle.must_list = true;
+            return self.send_next_command();
+        }
         // The statistics can be wrong, and a default can be newer than the listing.
         if job.follows_migration {
             let plan = &planned.plan;
@@ -231,10 +237,8 @@ impl IncrementalSnapshots {
                 &plan.resolved.facts,
                 &plan.resolved.rules,
             );
-            let options = connector.change_events.as_ref();
-            if shape.replaces_null
-                || options.is_some_and(|it| job.scan.rows > it.migration_max_rows)
-            {
+            let known = &self.queue.known;
+            if shape.replaces_null || known.exceeds_max_rows(connector, job.oid, job.scan.rows) {
                 info!(
                     table = job.table,
                     "the table exceeds migration.snapshot.max.rows, or a NULL would become a default"
@@ -320,6 +324,20 @@ impl IncrementalSnapshots {
             last_comparison: known.last_comparison.clone(),
         }
     }
+}
+
+/// Whether `plan` reads a table that hides a column, and that has got another one since the `listed` tables were read.
+fn has_unlisted_column(plan: &Plan, listed: &[CapturedTable]) -> bool {
+    let Some(table) = listed.iter().find(|table| table.origin.oid == plan.oid) else {
+        return false;
+    };
+    let definition = &table.definition;
+    definition.hides_columns
+        && plan
+            .resolved
+            .numbered_columns
+            .iter()
+            .any(|(number, _)| *number > definition.last_number)
 }
 
 fn strategy(connector: &SourceConnector) -> MigrationStrategy {

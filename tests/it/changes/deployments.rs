@@ -70,7 +70,7 @@ fn topics_follow_the_migrations_of_wagtail() {
     weight::heavy();
     let mut scene = database("wagtail");
     let mut oracle = TableOracle::new(&scene);
-    let reporting = connector(&scene);
+    let reporting = connector(&scene).set("migration.strategy", "report");
     deploy_wagtail(&scene, 1);
     let mut walpost = start(&scene, &reporting);
     assert_eq!(check(&mut oracle, &mut scene, &mut walpost), 0);
@@ -88,7 +88,7 @@ fn topics_follow_the_migrations_of_wagtail() {
     assert_ne!(check(&mut oracle, &mut scene, &mut walpost), 0);
 
     walpost.stop();
-    let mut walpost = start(&scene, &reporting.set("migration.strategy", "snapshot"));
+    let mut walpost = start(&scene, &reporting.without("migration.strategy"));
     deploy_wagtail(&scene, 4);
     assert_eq!(check(&mut oracle, &mut scene, &mut walpost), 0);
     walpost.stop();

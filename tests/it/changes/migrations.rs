@@ -26,6 +26,7 @@ fn selecting(scene: &mut Scene, tables: &[&str]) -> Connector {
     let list = format!("public.({})", tables.join("|"));
     connector(scene)
         .set("table.include.list", &list)
+        .set("migration.strategy", "report")
         .set("publication.autocreate.mode", "disabled")
 }
 

@@ -152,7 +152,7 @@ fn change_events_keep_their_marks_and_fill_new_topics() {
     let mut scene = changes::scene("inherit");
     let worker = scene.worker_for(true);
     scene.sql("insert into orders values (1); create table more (id int primary key); insert into more values (7)");
-    let file = changes::connector(&scene);
+    let file = changes::connector(&scene).set("migration.strategy", "report");
     let mut walpost = start(&worker, &file);
     scene.sql("alter table orders add paid int default 1");
     walpost.check_catalog();

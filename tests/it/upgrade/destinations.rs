@@ -49,6 +49,7 @@ fn plain(scene: &Scene, case: &str) -> Connector {
         .named(&name)
         .set("slot.name", &name)
         .set("topic.prefix", &name)
+        .set("migration.strategy", "report")
         .set("publication.autocreate.mode", "disabled")
 }
 

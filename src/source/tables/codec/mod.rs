@@ -3,6 +3,7 @@
 //! The text is JSON with one collection for each part of an entry. Only the types of this module are serialized, so
 //! their field names and their order must not change, while those of the working state may.
 
+mod column_history;
 mod packed;
 pub(super) mod published;
 mod released;
@@ -46,6 +47,8 @@ struct Encoded {
     published: Option<Published>,
     /// `None` in an offset of 0.5.0 or earlier.
     migrations: Option<Migrations>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    column_history: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     detached: BTreeSet<u32>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -82,6 +85,7 @@ impl KnownTables {
             published: (!self.lacks_names).then(|| Published::from(&self.published)),
             migrations: Some(Migrations::of(self)),
             all_types: self.all_types.clone(),
+            column_history: column_history::pack(self),
             detached: self.detached.clone(),
             guarded: self.released.guarded.clone(),
             unconfirmed: self.unconfirmed.clone(),
@@ -136,6 +140,9 @@ impl KnownTables {
         }
         if let Some(migrations) = encoded.migrations {
             migrations.add_to(&mut known)?;
+            if let Some(text) = &encoded.column_history {
+                column_history::unpack(text, &mut known)?;
+            }
         }
         Some(known)
     }

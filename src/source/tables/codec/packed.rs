@@ -183,10 +183,7 @@ fn pack_destinations(state: &KnownTables) -> Option<String> {
 }
 
 fn unpack_destinations(packed: &str, state: &mut KnownTables) -> Option<()> {
-    let mut reader = Reader {
-        bytes: STANDARD.decode(packed).ok()?.into_iter(),
-        ..Reader::default()
-    };
+    let mut reader = Reader::of_base64(packed)?;
     let tables: Vec<_> = reader.list(Reader::stored_destination)?;
     for (oid, stored) in tables {
         state.entry(oid).definition.as_mut()?.destination = Some(stored);
@@ -220,8 +217,8 @@ fn bit(cause: MarkCause) -> u64 {
 }
 
 #[derive(Default)]
-struct Writer {
-    bytes: Vec<u8>,
+pub(super) struct Writer {
+    pub(super) bytes: Vec<u8>,
     types: Vec<ColumnType>,
     type_positions: BTreeMap<ColumnType, usize>,
     positions: BTreeMap<ColumnFact, usize>,
@@ -232,7 +229,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn number(&mut self, number: impl Into<u64>) {
+    pub(super) fn number(&mut self, number: impl Into<u64>) {
         let mut rest: u64 = number.into();
         while rest >= 0x80 {
             self.bytes.push((rest as u8) | 0x80);
@@ -241,11 +238,11 @@ impl Writer {
         self.bytes.push(rest as u8);
     }
 
-    fn size(&mut self, size: usize) {
+    pub(super) fn size(&mut self, size: usize) {
         self.number(size as u64);
     }
 
-    fn oid(&mut self, oid: u32) {
+    pub(super) fn oid(&mut self, oid: u32) {
         self.number(oid ^ self.last_oid);
         self.last_oid = oid;
     }
@@ -301,7 +298,7 @@ impl Writer {
 }
 
 #[derive(Default)]
-struct Reader {
+pub(super) struct Reader {
     bytes: std::vec::IntoIter<u8>,
     types: Vec<(u32, i32)>,
     columns: Vec<ColumnFact>,
@@ -312,7 +309,14 @@ struct Reader {
 }
 
 impl Reader {
-    fn number<N: TryFrom<u64>>(&mut self) -> Option<N> {
+    pub(super) fn of_base64(text: &str) -> Option<Self> {
+        Some(Self {
+            bytes: STANDARD.decode(text).ok()?.into_iter(),
+            ..Self::default()
+        })
+    }
+
+    pub(super) fn number<N: TryFrom<u64>>(&mut self) -> Option<N> {
         let mut number = 0_u64;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.bytes.next()?;
@@ -324,12 +328,15 @@ impl Reader {
         None
     }
 
-    fn list<T, C: FromIterator<T>>(&mut self, entry: fn(&mut Self) -> Option<T>) -> Option<C> {
+    pub(super) fn list<T, C: FromIterator<T>>(
+        &mut self,
+        entry: fn(&mut Self) -> Option<T>,
+    ) -> Option<C> {
         let length: usize = self.number()?;
         (0..length).map(|_| entry(self)).collect()
     }
 
-    fn oid(&mut self) -> Option<u32> {
+    pub(super) fn oid(&mut self) -> Option<u32> {
         let difference: u32 = self.number()?;
         self.last_oid ^= difference;
         Some(self.last_oid)
@@ -393,6 +400,7 @@ impl Reader {
             key: self.list(Self::column)?,
             partitions: self.list(Self::oid)?,
             destination: None,
+            history: None,
         };
         Some((oid, table))
     }

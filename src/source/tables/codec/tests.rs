@@ -35,6 +35,7 @@ fn the_encoding_has_its_released_value() {
         key_schemas: 9,
         partitions: vec![8],
         destination: None,
+        history: None,
     };
     state.entry(OID).definition = Some(table);
     state.raise(OID, MarkCause::KeyChanged, 50);

@@ -46,8 +46,8 @@ impl<'d> ListedTable<'d> {
         }
     }
 
-    /// Returns the table definition that replaces `before` in the offset. The caller fills in the partitions and
-    /// the destination.
+    /// Returns the table definition that replaces `before` in the offset. The caller fills in the partitions, the
+    /// destination and the history.
     pub(super) fn to_stored(&self, before: Option<&StoredTable>) -> StoredTable {
         let definition = self.definition;
         let mut columns = before.map(|it| it.columns.clone()).unwrap_or_default();
@@ -67,6 +67,7 @@ impl<'d> ListedTable<'d> {
             key_schemas: short_hash(&self.shape.key_schemas),
             partitions: Vec::new(),
             destination: None,
+            history: None,
         }
     }
 
@@ -99,6 +100,10 @@ impl<'d> ListedTable<'d> {
         let is_relabeled =
             |it: &ColumnState| it.enum_oid.is_some_and(|oid| relabeled.contains(&oid));
         let is_rewritten = before.file != self.definition.file;
+        let retyped = match &before.history {
+            Some(history) => self.definition.stamps.rewritten_since(&history.stamps),
+            None => Vec::new(),
+        };
         let mut findings = self.in_values(|now, state| match before.columns.get(index(state)) {
             None if state.has_missing || (is_rewritten && state.has_default) => {
                 Some(MarkCause::ColumnAdded)
@@ -112,6 +117,7 @@ impl<'d> ListedTable<'d> {
             Some(old) if !now.column_type.keeps_values_of(old.column_type) => {
                 Some(MarkCause::ColumnRetyped)
             }
+            Some(_) if retyped.contains(&index(state)) => Some(MarkCause::ColumnRetyped),
             Some(_) => is_relabeled(state).then_some(MarkCause::LabelRenamed),
         });
         let mut key = self
@@ -119,7 +125,10 @@ impl<'d> ListedTable<'d> {
             .key
             .iter()
             .map(|at| &self.definition.columns[*at]);
-        let is_replaced = |it: &ColumnState| index(it) >= before.columns.len();
+        // A wider integer is no exception, because `USING id * 100` looks the same.
+        let is_replaced = |column: &ColumnState| {
+            index(column) >= before.columns.len() || retyped.contains(&index(column))
+        };
         if !self.has_key_of(before) || key.any(|it| is_replaced(it) || is_relabeled(it)) {
             findings.push(Finding::of_table(MarkCause::KeyChanged));
         }

@@ -56,11 +56,14 @@ pub(super) fn compare(
     let baseline = Baseline::new(before, captured);
     let mut findings = Findings::default();
     for table in captured.tables.iter().filter(|it| it.has_change_events) {
-        let found = baseline.update_table(connector, table, now);
+        let mut found = baseline.update_table(connector, table, now);
         if found.is_empty() {
             continue;
         }
         findings.migrated.insert(table.origin.oid);
+        if now.gets_snapshot(connector, table) {
+            found.retain(|finding| finding.cause != MarkCause::RowsUnsent);
+        }
         // A table that has lost a restriction has its own warning, and a snapshot would expose its values.
         if now.has(table) {
             findings.warn(&table.selected_as, found);
@@ -167,6 +170,7 @@ impl<'k> Baseline<'k> {
                 .get_or_insert_default()
                 .hides_columns = true;
         }
+        now.follow_columns(table, earlier);
         findings
     }
 
@@ -359,6 +363,7 @@ fn forget_former(now: &mut KnownTables, captured: &CapturedTables) {
         {
             definition.columns.clear();
             definition.partitions.clear();
+            definition.history = None;
         }
     }
     now.entries

@@ -1,6 +1,6 @@
 //! Why a table must not get an automatic snapshot.
 
-use crate::config::{SnapshotMode, SourceConnector};
+use crate::config::{MigrationStrategy, SnapshotMode, SourceConnector};
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::listing::CapturedTable;
@@ -37,9 +37,14 @@ impl KnownTables {
     ) -> Option<String> {
         let oid = table.origin.oid;
         let definition = &table.definition;
-        let max_rows = connector.change_events.as_ref()?.migration_max_rows;
-        let reason = if self.definition(oid).is_some_and(|it| it.hides_columns) {
-            "it hides a column, so check first that the migration exposes no hidden value"
+        let rows = definition.live_rows.max(table.estimated_rows.unwrap_or(0));
+        let is_guarded = connector.routing.columns.mismatch.fails;
+        let reason = if !is_guarded && self.definition(oid).is_some_and(|it| it.hides_columns) {
+            "it hides a column under column.rule.mismatch.strategy=warn, so check first that the migration \
+             exposes no hidden value"
+        } else if self.has_unreviewed_column(oid) {
+            "it hides a column, and no setting has the exact name of its new column, so check first that the \
+             migration exposes no hidden value"
         } else if self.has_mark(oid, MarkKind::OldKeys) {
             TWO_KEYS
         } else if self.has_mark(oid, MarkKind::DeletedRows) {
@@ -50,7 +55,7 @@ impl KnownTables {
             "it has no usable key"
         } else if definition.shape.replaces_null {
             LOSES_NULL
-        } else if definition.live_rows.max(table.estimated_rows.unwrap_or(0)) > max_rows {
+        } else if self.exceeds_max_rows(connector, oid, rows) {
             "it has more rows than migration.snapshot.max.rows"
         } else if self.causes(oid).any(|it| it == MarkCause::RowsDiffer) {
             "only a repair publishes what a comparison has found"
@@ -58,6 +63,26 @@ impl KnownTables {
             return None;
         };
         Some(reason.to_owned())
+    }
+
+    /// Whether the stale values or unsent rows of `table` get an automatic snapshot.
+    pub(super) fn gets_snapshot(&self, connector: &SourceConnector, table: &CapturedTable) -> bool {
+        let options = connector.change_events.as_ref();
+        options.is_some_and(|options| options.migration_strategy == MigrationStrategy::Snapshot)
+            && self.snapshot_obstacle(connector, table).is_none()
+    }
+
+    /// Whether so many `rows` of the table `oid` are too many for an automatic snapshot. Rows that its topic has never
+    /// had have no limit, because `snapshot.mode` asks for them.
+    pub(crate) fn exceeds_max_rows(
+        &self,
+        connector: &SourceConnector,
+        oid: u32,
+        rows: u64,
+    ) -> bool {
+        let options = connector.change_events.as_ref();
+        options.is_some_and(|options| rows > options.migration_max_rows)
+            && !self.causes(oid).any(|cause| cause == MarkCause::RowsUnsent)
     }
 
     /// Returns how a snapshot could harm the earlier records in the topic of a table that was recreated, or that

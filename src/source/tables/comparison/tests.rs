@@ -6,7 +6,7 @@ use crate::observability::MarkCause;
 use crate::offset::SnapshotMembers;
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::listing::{
-    Exposure, NoUsableKey, Origin, PartitionedTable, RecordShape, TableDefinition,
+    Exposure, NoUsableKey, Origin, PartitionedTable, RecordShape, TableDefinition, TableStamps,
 };
 
 const ALL_ROWS: MissingRows = MissingRows::Snapshot(UnsentRows::All);
@@ -43,6 +43,7 @@ fn table(oid: u32) -> CapturedTable {
         was_rewritten: false,
         hides_columns: false,
         live_rows: 0,
+        stamps: TableStamps::default(),
     };
     CapturedTable {
         label: "s.t".to_owned(),

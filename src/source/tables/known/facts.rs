@@ -2,6 +2,7 @@
 //!
 //! The offset has only a short hash of each column's name, so one in 65,536 renames goes unnoticed.
 
+use super::column_history::ColumnHistory;
 use super::destination::StoredDestination;
 use crate::common::hash::fnv1a;
 use crate::config::SourceConnector;
@@ -125,6 +126,8 @@ pub(crate) struct StoredTable {
     pub(crate) partitions: Vec<u32>,
     /// `None` in an offset of 0.8.0 or earlier.
     pub(crate) destination: Option<StoredDestination>,
+    /// `None` in an offset of 0.9.0 or earlier.
+    pub(crate) history: Option<ColumnHistory>,
 }
 
 /// The columns that a table had in a streamed change, kept until they can be compared with the catalog.

@@ -171,6 +171,7 @@ impl KnownTables {
             mark.causes.remove(&MarkCause::SecondSnapshotDue);
         }
         self.clear(oid, |kind| kind == MarkKind::StaleValues);
+        self.forget_unreviewed_columns(oid);
     }
 
     /// Marks the table as needing a snapshot, because its old keys are about to get tombstones. A topic with

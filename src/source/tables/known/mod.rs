@@ -1,6 +1,7 @@
 //! The state of the tables that the offset keeps between two listings of the catalog.
 
 pub(super) mod all_types;
+pub(super) mod column_history;
 pub(super) mod destination;
 pub(super) mod entry;
 pub(super) mod facts;

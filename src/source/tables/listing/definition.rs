@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
+use super::stamps::{DataFile, TableStamps};
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Publication, Table, Types, oid_array};
@@ -31,6 +32,7 @@ pub(crate) struct TableDefinition {
     pub(crate) hides_columns: bool,
     /// From the cumulative statistics, which need no `ANALYZE`.
     pub(crate) live_rows: u64,
+    pub(crate) stamps: TableStamps,
 }
 
 /// Which columns a table's change events have before the transforms.
@@ -69,6 +71,8 @@ pub(crate) struct ColumnState {
     /// It has a default, or is `NOT NULL`: the default may have been dropped since.
     pub(crate) has_default: bool,
     pub(crate) is_hidden_by_transform: bool,
+    /// Records have it, and no setting has its exact name.
+    pub(crate) is_unnamed: bool,
     /// The enum that it has values of, also in an array or under a domain.
     pub(crate) enum_oid: Option<u32>,
 }
@@ -77,8 +81,10 @@ pub(crate) struct ColumnState {
 struct Storage {
     oid: u32,
     file: u32,
+    toast: u32,
     live_rows: u64,
     columns: Vec<StoredColumn>,
+    stamps: Vec<u32>,
 }
 
 #[derive(Deserialize)]
@@ -94,8 +100,12 @@ struct EnumLabels {
     labels: Vec<String>,
 }
 
-/// The tables `$1`, with the columns of those that are also in `$2`.
+/// The tables `$1`, with the columns of those that are also in `$2`, and the [`TableStamps::columns`] of those in `$3`.
 const STORAGE: &str = "SELECT to_json(t) FROM (SELECT c.oid::bigint, relfilenode::bigint AS file, \
+    reltoastrelid::bigint AS toast, CASE WHEN c.oid = ANY ($3) THEN \
+    ARRAY(SELECT coalesce((SELECT d.xmin FROM pg_attrdef d WHERE adrelid = attrelid AND adnum = attnum), \
+    a.xmin)::text::bigint FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 ORDER BY attnum) \
+    ELSE '{}' END AS stamps, \
     greatest(pg_stat_get_live_tuples(c.oid), 0) AS live_rows, CASE WHEN c.oid = ANY ($2) THEN \
     ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, atthasmissing AS has_missing, \
     atthasdef OR attnotnull OR typdefaultbin IS NOT NULL AS has_default \
@@ -118,6 +128,7 @@ impl DefinitionRows {
         let parts = senders.iter().flat_map(Table::with_partitions);
         let sql = STORAGE.replace("$1", &oid_array(parts.map(|it| it.oid)));
         let sql = sql.replace("$2", &oid_array(senders.iter().map(oldest_part)));
+        let sql = sql.replace("$3", &oid_array(senders.iter().map(|table| table.oid)));
         let storage: Vec<Storage> = catalog.json("look for added columns", &sql).await?;
         let types = catalog.types_of(senders).await?;
         let enum_oids = types.enum_oids();
@@ -145,6 +156,7 @@ impl DefinitionRows {
     ) -> Result<Vec<TableDefinition>, Failure> {
         let hidden_by_transforms = restrictions.hidden_by_transforms();
         let hiding = restrictions.with_hidden_columns();
+        let unnamed_columns = restrictions.unnamed_columns();
         let mut definitions = Vec::new();
         for sender in senders {
             let name = sender.configured_name(&connector.tables);
@@ -161,6 +173,7 @@ impl DefinitionRows {
             let storage = self.storage.get(&oldest_part(sender));
             let stored = storage.map_or(&[][..], |it| &it.columns[..]);
             let hidden = hidden_by_transforms.get(&sender.oid);
+            let unnamed = unnamed_columns.get(&sender.oid);
             let mut columns = Vec::new();
             for (column, facts) in sent.iter().zip(&resolved.facts.columns) {
                 let stored = stored.iter().find(|it| it.name == column.name);
@@ -170,6 +183,7 @@ impl DefinitionRows {
                     has_default: stored.is_some_and(|it| it.has_default),
                     is_hidden_by_transform: hidden
                         .is_some_and(|it| it.contains(&column.name.as_str())),
+                    is_unnamed: unnamed.is_none_or(|names| names.contains(&column.name.as_str())),
                     enum_oid: enum_of(&facts.pg_type),
                 });
             }
@@ -186,10 +200,31 @@ impl DefinitionRows {
                 live_rows: parts
                     .filter_map(|it| Some(self.storage.get(&it.oid)?.live_rows))
                     .sum(),
+                stamps: self.stamps(sender),
             };
             definitions.push(definition);
         }
         Ok(definitions)
+    }
+
+    fn stamps(&self, sender: &Table) -> TableStamps {
+        let mut stamps = TableStamps::default();
+        if let Some(storage) = self.storage.get(&sender.oid) {
+            stamps.columns.clone_from(&storage.stamps);
+        }
+        for part in sender.with_partitions() {
+            // A partitioned or a foreign table has no file.
+            if let Some(storage) = self.storage.get(&part.oid)
+                && storage.file != 0
+            {
+                let file = DataFile {
+                    number: storage.file,
+                    toast: storage.toast,
+                };
+                stamps.files.insert(part.oid, file);
+            }
+        }
+        stamps
     }
 
     /// Returns, by OID, the labels of each enum that the sent columns of the `tables` use, oldest first.

@@ -10,6 +10,7 @@ mod key;
 mod origin;
 mod partitioned;
 mod read;
+mod stamps;
 mod version;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ pub(crate) use key::{NoUsableKey, usable_key};
 pub(super) use origin::{Additions, Origin};
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use read::{StreamTables, captured_tables, streamed_tables};
+pub(super) use stamps::{DataFile, TableStamps};
 
 /// A selected table, or a partition of one, under whose name the publication sends rows.
 #[derive(Debug, Clone)]
@@ -42,7 +44,7 @@ pub(crate) struct CapturedTable {
     /// The Event Router takes its rows. Key order is not the order of their events.
     pub(crate) is_outbox: bool,
     /// Its rows become change events: it is no outbox, and no transform filters it out.
-    pub(super) has_change_events: bool,
+    pub(crate) has_change_events: bool,
     pub(crate) origin: Origin,
     /// The partitions whose rows are sent under its name.
     pub(crate) partitions: Vec<Origin>,

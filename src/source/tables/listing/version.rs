@@ -26,6 +26,9 @@ impl CapturedTables {
             ]));
             facts.push(json!([described.key, described.default, labels]));
         }
+        if definition.stamps.has_replaced_file() {
+            facts.push(json!(definition.stamps.columns));
+        }
         fnv1a(json!(facts).to_string().as_bytes())
     }
 }

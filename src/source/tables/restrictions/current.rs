@@ -216,6 +216,21 @@ impl Restrictions {
         by_table
     }
 
+    /// Returns, by the OID of each table, the published columns that no setting has by their exact names.
+    pub(in crate::source) fn unnamed_columns(&self) -> HashMap<u32, Vec<&str>> {
+        let mut by_table = HashMap::new();
+        for seen in self.of_change_events() {
+            let names = seen
+                .columns
+                .iter()
+                .filter(|column| column.treatment == Some(Treatment::Published))
+                .filter(|column| !column.is_accepted && !column.is_chosen)
+                .map(|column| column.name.as_str());
+            by_table.insert(seen.oid, names.collect());
+        }
+        by_table
+    }
+
     fn of_change_events(&self) -> impl Iterator<Item = &SeenTable> {
         let tables = self.tables.iter().filter(|it| !it.is_outbox);
         tables.map(|it| &it.seen)

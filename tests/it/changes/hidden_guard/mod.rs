@@ -41,6 +41,7 @@ impl Site {
     fn on(stem: &str, postgres: Arc<Postgres>) -> Self {
         let scene = Scene::bare(stem, postgres, Kafka::shared());
         let connector = connector(&scene)
+            .set("migration.strategy", "report")
             .set(TABLE_LIST, "public.item")
             .set(EXCLUDE_LIST, "public.item.ssn");
         let mut site = Self::of(scene, connector);

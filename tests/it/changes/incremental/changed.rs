@@ -63,7 +63,7 @@ fn records(scene: &Scene, table: &str) -> String {
 fn a_finished_table_is_released_and_its_migration_outdates_its_topic() {
     let mut scene = scene("finished");
     create_tables(&mut scene, &["finished"], &[]);
-    let connector = connector(&scene);
+    let connector = connector(&scene).set("migration.strategy", "report");
     let migration = "set lock_timeout = '20s'; alter table finished alter note type int using 7";
     let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration);
     let status = verification::wait_for(&mut walpost, |status| {

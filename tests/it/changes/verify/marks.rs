@@ -127,6 +127,8 @@ fn each_cause_marks_its_table_until_the_advised_command_has_repaired_it() {
          alter table harmless alter note type varchar(20), add plain int, add secret int default 1, drop unused;
          create index on harmless (note); alter type size add value 'small' before 'large'",
     );
+    // A wider type and a new file within one listing would look like a rewrite.
+    marks(&mut site);
     site.scene.sql("vacuum full harmless");
     let expected = [
         "again recreated",

@@ -1,5 +1,6 @@
 //! `walpost verify` for change events.
 
+mod automatic;
 mod clickhouse;
 mod concurrent;
 mod coverage;
@@ -98,8 +99,10 @@ impl Site {
     }
 }
 
+/// It takes no automatic snapshot after a migration, so that the commands find the stale values.
 fn every_table(scene: &Scene) -> Connector {
     (connector(scene).without("table.include.list"))
+        .set("migration.strategy", "report")
         .set("topic.creation.default.partitions", "3")
         .set("topic.creation.default.replication.factor", "1")
 }

@@ -66,6 +66,7 @@ fn with_change_events(mut shop: Outbox, servers: [&Postgres; 2]) -> Outbox {
     shop.connector = changes::connector(&shop.scene)
         .without("publication.autocreate.mode")
         .set("database.user", "walpost")
+        .set("migration.strategy", "report")
         .set("snapshot.mode", "when_needed");
     with_hosts(shop, servers)
 }

@@ -62,6 +62,8 @@ fn cases() -> Vec<Case> {
                 if case["config"]["include.unknown.datatypes"].is_null() {
                     case["config"]["include.unknown.datatypes"] = "false".into();
                 }
+                // Debezium takes no snapshot after a migration.
+                case["config"]["migration.strategy"] = "report".into();
             }
             if let Some(ours) = corrected.iter().find(|ours| ours["name"] == case["name"]) {
                 for member in ["outcome", "records"] {

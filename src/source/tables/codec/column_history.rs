@@ -1,0 +1,123 @@
+//! The member `column_history`, in the encoding of [`packed`](super::packed).
+//!
+//! It is a list of tables. Each has its OID and three lists:
+//!
+//! | List | Numbers of an entry |
+//! |---|---|
+//! | Files | OID, file XOR OID, and 0 or the TOAST table XOR OID |
+//! | Stamps | How many consecutive columns have it, and the stamp XOR the previous one |
+//! | Unreviewed columns | Number |
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::packed::{Reader, Writer};
+use crate::source::tables::known::KnownTables;
+use crate::source::tables::known::column_history::ColumnHistory;
+use crate::source::tables::listing::{DataFile, TableStamps};
+
+/// Returns `None` if no table has a history.
+pub(super) fn pack(known: &KnownTables) -> Option<String> {
+    let tables: Vec<_> = known
+        .parts(|entry| entry.definition.as_ref()?.history.as_ref())
+        .collect();
+    if tables.is_empty() {
+        return None;
+    }
+    let mut writer = Writer::default();
+    let mut last_stamp = 0_u32;
+    writer.size(tables.len());
+    for (oid, history) in tables {
+        writer.oid(oid);
+        writer.size(history.stamps.files.len());
+        for (&part, file) in &history.stamps.files {
+            writer.oid(part);
+            writer.number(file.number ^ part);
+            writer.number(if file.toast == 0 {
+                0
+            } else {
+                file.toast ^ part
+            });
+        }
+        let runs: Vec<&[u32]> = history.stamps.columns.chunk_by(u32::eq).collect();
+        writer.size(runs.len());
+        for run in runs {
+            writer.size(run.len());
+            writer.number(run[0] ^ last_stamp);
+            last_stamp = run[0];
+        }
+        writer.size(history.unreviewed.len());
+        for number in &history.unreviewed {
+            writer.number(*number);
+        }
+    }
+    Some(STANDARD.encode(&writer.bytes))
+}
+
+/// Adds the histories to the definitions in `known`. Returns `None` if `text` is invalid.
+pub(super) fn unpack(text: &str, known: &mut KnownTables) -> Option<()> {
+    let mut reader = Reader::of_base64(text)?;
+    let mut last_stamp = 0_u32;
+    for _ in 0..reader.number::<usize>()? {
+        let oid = reader.oid()?;
+        let files = reader.list(read_file)?;
+        let mut columns = Vec::new();
+        for _ in 0..reader.number::<u16>()? {
+            let count: u16 = reader.number()?;
+            last_stamp ^= reader.number::<u32>()?;
+            columns.resize(columns.len() + usize::from(count), last_stamp);
+            if columns.len() > usize::from(u16::MAX) {
+                return None;
+            }
+        }
+        let history = ColumnHistory {
+            stamps: TableStamps { files, columns },
+            unreviewed: reader.list(Reader::number::<u16>)?,
+        };
+        if let Some(definition) = &mut known.entry(oid).definition {
+            definition.history = Some(history);
+        }
+    }
+    Some(())
+}
+
+fn read_file(reader: &mut Reader) -> Option<(u32, DataFile)> {
+    let oid = reader.oid()?;
+    let number = reader.number::<u32>()? ^ oid;
+    let toast = match reader.number::<u32>()? {
+        0 => 0,
+        difference => difference ^ oid,
+    };
+    Some((oid, DataFile { number, toast }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::tables::known::facts::StoredTable;
+
+    #[test]
+    fn the_history_has_its_released_value() {
+        let mut without_history = KnownTables::default();
+        without_history.entry(7).definition = Some(StoredTable::default());
+        assert_eq!(pack(&without_history), None);
+
+        let file = DataFile {
+            number: 9,
+            toast: 10,
+        };
+        let mut known = without_history.clone();
+        known.entry(7).definition.get_or_insert_default().history = Some(ColumnHistory {
+            stamps: TableStamps {
+                files: [(7, file)].into(),
+                columns: vec![5, 5, 6],
+            },
+            unreviewed: [3].into(),
+        });
+        let text = "AQcBAA4NAgIFAQMBAw==";
+        assert_eq!(pack(&known).as_deref(), Some(text));
+        assert_eq!(unpack(&text[..8], &mut without_history), None);
+        unpack(text, &mut without_history).unwrap();
+        assert_eq!(without_history, known);
+    }
+}

@@ -1,0 +1,111 @@
+//! By default, a snapshot corrects stale values and fills a renamed topic. Removed rows stay the operator's decision.
+
+use super::Site;
+use super::marks::{marks, wait_snapshots};
+use crate::changes::incremental::assert_fold_is_table;
+use crate::changes::{summary, tail};
+use crate::support::{Connector, wait};
+
+fn by_default(connector: Connector) -> Connector {
+    connector
+        .without("migration.strategy")
+        .set("topic.creation.default.partitions", "1")
+}
+
+#[track_caller]
+fn wait_marks(site: &mut Site, expected: &[&str]) {
+    wait::until("the snapshots have ended their marks", wait::SOON, || {
+        marks(site) == expected
+    });
+    wait_snapshots(site);
+}
+
+#[test]
+fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
+    let create = "insert into orders values (1, 'a');
+        create table emptied (id int primary key, note text); insert into emptied values (1, 'a');
+        create table harmless (id int primary key, note text); insert into harmless values (1, 'a');
+        alter table harmless add n int not null default 1;
+        create table hiding (id int primary key, note text, ssn text); insert into hiding values (1, 'a', 'marker');
+        create table rekeyed (id int primary key); insert into rekeyed values (1);
+        create table parts (id int primary key, note text) partition by list (id);
+        create table part_1 partition of parts for values in (1); create table part_2 partition of parts default;
+        insert into parts values (1, 'a'), (2, 'b');
+        create publication everything for all tables with (publish_via_partition_root)";
+    let mut site = Site::new("rewrites", create, |connector| {
+        by_default(connector)
+            .set("publish.via.partition.root", "true")
+            .set("publication.name", "everything")
+            .set("publication.autocreate.mode", "disabled")
+            .set("column.exclude.list", "public.hiding.ssn")
+            .set("column.rule.mismatch.accept.list", "public.hiding.rank")
+    });
+    site.deliver("truncate emptied; insert into emptied values (2, 'b')");
+    assert_eq!(marks(&mut site), ["emptied truncated"]);
+
+    site.walpost.stop();
+    site.scene.sql(
+        "drop table part_1; alter table harmless alter note set not null;
+         alter table rekeyed alter id type bigint using id * 100; alter table hiding add rank int not null default 1",
+    );
+    for table in ["orders", "emptied", "hiding", "parts"] {
+        site.scene.sql(&format!(
+            "alter table {table} alter note type text using upper(note)"
+        ));
+    }
+    site.scene.sql("vacuum full harmless, orders");
+    site.walpost = site.walpost.again().allowing_any_warning();
+    site.walpost.wait_streaming();
+    wait_marks(
+        &mut site,
+        &[
+            "emptied truncated",
+            "parts partition_removed",
+            "rekeyed column_retyped,key_changed",
+        ],
+    );
+    assert_fold_is_table(&mut site.scene, "orders");
+    for (table, expected) in [
+        ("emptied", "r1 c2 r2"),
+        ("harmless", "r1"),
+        ("hiding", "r1 r1"),
+        ("parts", "r1 r2 r2"),
+    ] {
+        let records = tail(&site.scene, table).complete().to_vec();
+        assert_eq!(summary(&records), expected, "{table}");
+        for record in records {
+            assert!(!record.value_text().contains("marker"), "{table}");
+        }
+    }
+
+    site.result(&["--repair", "--delete-old-keys"], "repaired");
+    for table in ["emptied", "parts", "rekeyed"] {
+        assert_fold_is_table(&mut site.scene, table);
+    }
+    assert!(marks(&mut site).is_empty());
+}
+
+#[test]
+fn a_renamed_topic_is_filled_whatever_the_size_of_its_table() {
+    let rows = "insert into orders values (1, 'a'), (2, 'b'); analyze orders";
+    let mut site = Site::new("renamed_topic", rows, |connector| {
+        by_default(connector).set("migration.snapshot.max.rows", "1")
+    });
+    site.connector = site
+        .connector
+        .set("transforms", "route")
+        .set(
+            "transforms.route.type",
+            "org.apache.kafka.connect.transforms.RegexRouter",
+        )
+        .set("transforms.route.regex", "(.+)")
+        .set("transforms.route.replacement", "$1.other");
+    site.restart();
+    site.walpost.wait_log("incremental snapshot completed");
+    wait_marks(&mut site, &[]);
+    assert_eq!(
+        summary(tail(&site.scene, "orders.other").complete()),
+        "r1 r2"
+    );
+    assert!(!site.walpost.log().contains("rows_changed_without_events"));
+}
