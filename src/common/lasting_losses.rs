@@ -16,6 +16,9 @@ pub(crate) enum LastingLoss {
         /// Some of the tables that the incident is known to affect.
         oids: Vec<u32>,
         reason: UnprovenReason,
+        /// The table that seems to have entered the publication late has a column list there.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_column_list: bool,
     },
     /// Rows may have been deleted from a new outbox table before the waiting connector created its slot.
     DeletedBeforePublication { table: String },
@@ -114,6 +117,7 @@ mod tests {
             r#"{"kind":"unproven","incident":{"lost_log":"t"},"oids":[],"reason":"verified_rows_changed"}"#,
             r#"{"kind":"unproven","incident":{"lost_log":"u"},"oids":[],"reason":"lost_records_unknown"}"#,
             r#"{"kind":"unproven","incident":{"published_late":"a.b"},"oids":[7],"reason":{"rows_deleted":"a.b"}}"#,
+            r#"{"kind":"unproven","incident":{"published_late":"a.c"},"oids":[8],"reason":"table_gone","has_column_list":true}"#,
             r#"{"kind":"unproven","incident":{"unpublished":["a.b"]},"oids":[7],"reason":{"rows_unknown":"a.b"}}"#,
             r#"{"kind":"unproven","incident":{"unpublished":[]},"oids":[7],"reason":"table_gone"}"#,
             r#"{"kind":"deleted_before_publication","table":"a.b"}"#,

@@ -43,7 +43,8 @@ pub(crate) use status::health::{Health, readiness_summary};
 pub(crate) use status::lasting::{describe_incident, warn_of_loss};
 pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{
-    ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle,
+    CHANGED_COLUMN_LIST, ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus,
+    MarkedTable, RepairObstacle,
 };
 pub(crate) use status::problems::{Problem, ProblemKind, Severity};
 pub(crate) use status::proof::{

@@ -38,7 +38,7 @@ pub(crate) use awaited_tables::{
     TableWrites, early_slot_has_all_rows, find_table_wait, has_waited_for_tables,
     may_publish_new_table, position_before_tables, state_at_registration,
 };
-pub(crate) use catalog::{Catalog, CatalogListing, LateTable};
+pub(crate) use catalog::{Catalog, CatalogListing, LateTable, UpdateCount};
 pub(crate) use change_events::{
     ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
 };

@@ -25,6 +25,9 @@ pub(crate) const OUTBOX: &str = "
 
 pub(crate) const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
 
+/// Makes the session report its statistics at the end of the query, so that walpost need not wait for them.
+pub(crate) const REPORT_STATISTICS: &str = "do $$ begin perform pg_stat_force_next_flush(); exception when undefined_function then null; end $$";
+
 /// One test's database and names.
 pub(crate) struct Scene {
     pub(crate) name: String,

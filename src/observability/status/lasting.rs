@@ -1,6 +1,7 @@
 //! How the status words the possible losses that no later check would find again.
 
 use super::concerns::{Concern, ConcernKind};
+use super::marks::CHANGED_COLUMN_LIST;
 use super::proof::PossibleLossReport;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::lasting_losses::{Incident, LastingLoss, LossEntry, UnprovenReason};
@@ -70,11 +71,17 @@ fn concern(loss: &LastingLoss) -> Option<Concern> {
 pub(in crate::observability) fn report(entry: &LossEntry) -> Option<PossibleLossReport> {
     match &entry.loss {
         LastingLoss::Unproven {
-            incident, reason, ..
+            incident,
+            reason,
+            has_column_list,
+            ..
         } => Some(PossibleLossReport {
             is_clearable: false,
             why_not: Some(explain(reason)),
-            ..PossibleLossReport::stored(&describe_incident(incident), entry.since_ms)
+            ..PossibleLossReport::stored(
+                &describe_incident(incident, *has_column_list),
+                entry.since_ms,
+            )
         }),
         LastingLoss::Unknown(_) => Some(PossibleLossReport::unknown(entry.since_ms)),
         LastingLoss::DeletedBeforePublication { .. }
@@ -85,9 +92,12 @@ pub(in crate::observability) fn report(entry: &LossEntry) -> Option<PossibleLoss
     }
 }
 
-pub(crate) fn describe_incident(incident: &Incident) -> String {
+pub(crate) fn describe_incident(incident: &Incident, has_column_list: bool) -> String {
     match incident {
         Incident::LostLog(topic) => format!("topic {topic:?} has lost records, or was replaced"),
+        Incident::PublishedLate(tables) if has_column_list => {
+            format!("{tables} entered the publication late ({CHANGED_COLUMN_LIST})")
+        }
         Incident::PublishedLate(tables) => format!("{tables} entered the publication late"),
         Incident::Unpublished(tables) if tables.is_empty() => {
             "an outbox table or the publication had a problem for a time".to_owned()

@@ -131,7 +131,14 @@ pub(crate) struct MarkedTable {
     pub(crate) awaits_snapshot: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) no_repair: Option<RepairObstacle>,
+    /// Whether the table has the cause [`MarkCause::Returned`], and a column list in the publication.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_column_list: bool,
 }
+
+/// Explains why a table with a column list seems to have left the publication for a time.
+pub(crate) const CHANGED_COLUMN_LIST: &str = "the likely cause is a changed column list, which loses no \
+    event, but which Postgres records like dropping the table from the publication and adding it again";
 
 /// Why a table cannot be compared with its topic, or repaired, until an operator changes the table
 /// or the configuration.
@@ -156,7 +163,11 @@ impl MarkedTable {
     }
 
     pub(crate) fn explanation(&self) -> String {
-        let causes = Vec::from_iter(self.causes.iter().map(|cause| cause.text())).join(", and ");
+        let mut causes =
+            Vec::from_iter(self.causes.iter().map(|cause| cause.text())).join(", and ");
+        if self.has_column_list {
+            causes = format!("{causes} ({CHANGED_COLUMN_LIST})");
+        }
         match &self.no_snapshot {
             _ if self.awaits_snapshot => format!("{causes} (a snapshot follows by itself)"),
             Some(reason) => format!("{causes} (no automatic snapshot: {reason})"),

@@ -210,6 +210,7 @@ impl IncrementalSnapshots {
         let discovery = self
             .queue
             .discover(&self.connector, names, captured, &requested);
+        self.alterations.follow(&self.connector, &self.queue.known);
         self.report_losses(&discovery.withheld, &discovery.losses);
         if !self.connector.routing.columns.mismatch.fails {
             let listed = &captured.restrictions;

@@ -5,18 +5,37 @@ use tracing::info;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
 use crate::config::table_expression;
-use crate::observability::{MarkCause, MarkKind};
+use crate::observability::{CHANGED_COLUMN_LIST, MarkCause, MarkKind};
 use crate::source::tables::{Finding, Findings};
 
 pub(super) fn log_findings(findings: &Findings) {
     for table in &findings.detached {
         info!("{table} is a detached partition, and is no longer published");
     }
-    for (table, findings) in &findings.warnings {
-        for finding in findings {
-            log_finding(table, finding);
+    for (table, warnings) in &findings.warnings {
+        for finding in warnings {
+            if finding.cause == MarkCause::Returned && findings.with_column_list.contains(table) {
+                log_changed_column_list(table);
+            } else {
+                log_finding(table, finding);
+            }
         }
     }
+}
+
+fn log_changed_column_list(table: &str) {
+    let warning = Diagnostic::new(format!(
+        "{table}: {} ({CHANGED_COLUMN_LIST}), so the topic may differ from the table",
+        MarkCause::Returned.text()
+    ))
+    .step(Step::walpost(
+        "Compare the topic with the table, and repair it",
+        &["verify", "--repair"],
+    ));
+    warn!(
+        LogCode::RowsChangedWithoutEvents,
+        message = warning.as_field()
+    );
 }
 
 pub(super) fn log_finding(table: &str, finding: &Finding) {

@@ -11,11 +11,13 @@
 //!   reads and changes those tables while no stream runs.
 //! - `load` queues and follows the tables of `snapshot.method=incremental`.
 //! - Schema changes: `findings` logs them, and `remedies` acts on the marks. `old_keys` publishes the
-//!   tombstones that precede the snapshot of a table whose key has changed.
+//!   tombstones that precede the snapshot of a table whose key has changed. `alterations` waits for the evidence
+//!   that an altered publication has lost nothing.
 //!
 //! Without a signal table, a client sends its request to the running process. A logical decoding message would be a
 //! write to the database, and would let any role send an SQL condition.
 
+mod alterations;
 mod checkpoints;
 mod chunk_flow;
 mod commands;
@@ -60,7 +62,8 @@ use crate::producer::Producer;
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::{record_shape, route_table};
 use crate::source::incremental::{Answer, ChunkReader};
-use crate::source::tables::{CapturedTable, CapturedTables};
+use crate::source::tables::{CapturedTable, CapturedTables, StatisticsWait};
+use alterations::AlterationWatch;
 use checkpoints::Checkpoints;
 use chunk_flow::ChunkFlow;
 use commands::ReaderThread;
@@ -92,6 +95,7 @@ pub(super) enum SnapshotInput {
     Answer(Option<Result<Answer, Failure>>),
     Call(StreamCall),
     CatalogChange,
+    Statistics(StatisticsWait),
     Timer,
     ReportDue,
     /// The next batch of tombstones for a table's former keys. An empty batch means that no more follow.
@@ -137,6 +141,7 @@ pub(super) struct IncrementalSnapshots {
     thread: ReaderThread,
     timer: Timer,
     catalog: CatalogWatch,
+    alterations: AlterationWatch,
     calls: ClientCalls,
     checkpoints: Checkpoints,
     reports: ReportSchedule,
@@ -188,6 +193,7 @@ impl IncrementalSnapshots {
                 listed: None,
                 listing_warning: LastWarning::default(),
             },
+            alterations: AlterationWatch::new(context.session_factory()),
             calls: ClientCalls {
                 incoming,
                 waiting: Vec::new(),
@@ -224,6 +230,7 @@ impl IncrementalSnapshots {
             answer = this.thread.answers.recv() => SnapshotInput::Answer(answer),
             Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => SnapshotInput::Call(call),
             () = this.catalog.changed.notified() => SnapshotInput::CatalogChange,
+            Some(wait) = this.alterations.finished() => SnapshotInput::Statistics(wait),
             () = this.timer.until(deadline) => SnapshotInput::Timer,
             () = this.reports.due() => SnapshotInput::ReportDue,
             batch = this.deletions.next_batch() => SnapshotInput::Tombstones(batch),
@@ -261,6 +268,10 @@ impl IncrementalSnapshots {
             }
             SnapshotInput::Tombstones(batch) => self.on_tombstones(batch),
             SnapshotInput::CatalogChange => self.cycle.must_list = true,
+            SnapshotInput::Statistics(wait) => {
+                self.queue.known.statistics_wait = wait;
+                self.cycle.must_list = true;
+            }
             SnapshotInput::ReportDue => self.report_now(),
             SnapshotInput::Timer => {
                 let now = Instant::now();

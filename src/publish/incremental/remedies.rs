@@ -66,6 +66,8 @@ pub(super) struct Remedies {
     eligible: BTreeSet<u32>,
     /// The tables whose rows or records have no usable key.
     keyless: BTreeSet<u32>,
+    /// The tables that have a column list in the publication.
+    with_column_list: BTreeSet<u32>,
 }
 
 impl IncrementalSnapshots {
@@ -105,6 +107,12 @@ impl IncrementalSnapshots {
         self.find_obstacles(captured);
         let now = Instant::now();
         let remedies = &mut self.remedies;
+        remedies.with_column_list = captured
+            .tables
+            .iter()
+            .filter(|table| table.has_column_list())
+            .map(|table| table.origin.oid)
+            .collect();
         if !changed.is_empty() && !remedies.eligible.is_empty() {
             let began = remedies.burst.map_or(now, |it| it.began);
             let ends = (now + QUIET).min(began + LONGEST_BURST);
@@ -315,6 +323,8 @@ impl IncrementalSnapshots {
                 } else if self.remedies.keyless.contains(&oid) {
                     table.no_repair = Some(RepairObstacle::NoKey);
                 }
+                table.has_column_list = table.causes.contains(&MarkCause::Returned)
+                    && self.remedies.with_column_list.contains(&oid);
                 marked_tables.push(table);
             }
         }

@@ -67,6 +67,8 @@ struct Cause {
     concerns_all: bool,
     /// The `schema.table` of some of the tables that the publication has lacked.
     labels: Vec<String>,
+    /// A table that seems to have entered the publication late has a column list there.
+    has_column_list: bool,
     since: XidTime,
     /// When the possible loss ended; `None` while it is going on.
     ended: Option<Instant>,
@@ -91,6 +93,7 @@ impl Cause {
             tables: Vec::new(),
             concerns_all: false,
             labels: Vec::new(),
+            has_column_list: false,
             since,
             ended: Some(Instant::now()),
             xmax: None,
@@ -111,7 +114,7 @@ impl Cause {
     fn description(&self) -> String {
         match &self.kind {
             OutboxLossKind::Problem { message } if self.ended.is_none() => message.clone(),
-            _ => describe_incident(&self.incident()),
+            _ => describe_incident(&self.incident(), self.has_column_list),
         }
     }
 
@@ -126,6 +129,7 @@ impl Cause {
             incident,
             oids: self.tables.iter().copied().take(STORED_OIDS).collect(),
             reason,
+            has_column_list: self.has_column_list,
         }
     }
 
@@ -460,6 +464,26 @@ impl OutboxLosses {
         self.horizon
             .update(|horizon| horizon.dismissed_late.retain(|it| recent.contains(it)));
         self.state.lock().recent_late = recent;
+        self.note_column_lists(tables);
+    }
+
+    fn note_column_lists(&self, tables: &[LateTable]) {
+        let mut state = self.state.lock();
+        let mut has_changed = false;
+        for cause in &mut state.causes {
+            if matches!(cause.kind, OutboxLossKind::PublishedLate { .. })
+                && !cause.has_column_list
+                && tables
+                    .iter()
+                    .any(|table| table.has_column_list && cause.tables == [table.oid])
+            {
+                cause.has_column_list = true;
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.publish(&state);
+        }
     }
 
     /// Reports and stores the open possible losses again, since a standby withdraws them and a reloaded offset

@@ -32,7 +32,7 @@ use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
 use crate::source::tables::{NameGuard, Review};
 use crate::source::{
-    Catalog, Coverage, LateTable, PublicationReport, list_catalog, merge_problems,
+    Catalog, Coverage, LateTable, PublicationReport, UpdateCount, list_catalog, merge_problems,
     prepare_publication, read_coverage, set_identities,
 };
 use crate::verify::outbox::horizon::postpone_recovery;
@@ -316,6 +316,8 @@ pub(super) struct PublicationCheck {
     shared_session: Session,
     /// The catalog version at the last check, if that found no problem.
     verified_catalog: Option<String>,
+    /// The count of updates of publications at the last check.
+    update_count: Option<UpdateCount>,
     catalog_change: Arc<CatalogChange>,
 }
 
@@ -336,6 +338,7 @@ impl PublicationCheck {
             telemetry: context.telemetry.clone(),
             shared_session: ready.session.clone(),
             verified_catalog: None,
+            update_count: None,
             catalog_change: Arc::clone(&context.catalog_change),
         }
     }
@@ -364,6 +367,13 @@ impl PublicationCheck {
         let began = std::time::Instant::now();
         let now = self.log.causes.now();
         let catalog = Catalog::new(&self.shared_session).version(tables).await?;
+        if self.connector.change_events.is_some() {
+            // A late report or a reset would otherwise leave the stored count unfit for the next alteration.
+            let count = Catalog::new(&self.shared_session).update_count().await?;
+            if std::mem::replace(&mut self.update_count, count) != count {
+                self.verified_catalog = None;
+            }
+        }
         if self.verified_catalog.as_ref() != Some(&catalog) || self.horizon.is_recovery_postponed()
         {
             let _permit = SessionPermits::of(&self.connector.database).query().await;

@@ -165,7 +165,7 @@ pub(in crate::source) fn rewritten(oid: u32) -> String {
 }
 
 /// When the statistics were last lost. A crash resets those of the background writer too.
-const STATISTICS_RESET: &str = "greatest(pg_stat_get_bgwriter_stat_reset_time(), \
+pub(super) const STATISTICS_RESET: &str = "greatest(pg_stat_get_bgwriter_stat_reset_time(), \
     (SELECT pg_stat_get_db_stat_reset_time(oid) FROM pg_database WHERE datname = current_database()))";
 
 /// A query for the fields of a [`TableActivity`](crate::source::TableActivity).

@@ -40,6 +40,8 @@ pub(crate) struct LateTable {
     command: Option<u32>,
     /// Quoted for SQL.
     name: String,
+    /// Changing that list looks like dropping the table from the publication and adding it again.
+    pub(crate) has_column_list: bool,
 }
 
 /// The tables that existed before their row in the publication, and had no earlier one. OIDs are assigned
@@ -94,8 +96,9 @@ impl Catalog<'_> {
                 let oid = member.oid;
                 let xid = member.xid;
                 let command = member.command;
+                let has_list = member.column_list.is_some();
                 format!(
-                    "({oid}, '{xid}'::xid, {command}, {}, {label}, {name})",
+                    "({oid}, '{xid}'::xid, {command}, {}, {label}, {name}, {has_list})",
                     table.oid
                 )
             })
@@ -119,8 +122,8 @@ impl Catalog<'_> {
              (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = {})) IS TRUE, \
              xid::text::bigint, d.xmin::text::bigint, CASE WHEN command > ALL (SELECT e.cmin::text::bigint \
              FROM pg_depend e WHERE (e.refclassid, e.refobjid) = (d.refclassid, d.refobjid) \
-             AND e.xmin = d.xmin AND e.objid < m.oid::oid) THEN command END, name) \
-             FROM (VALUES {}) m (oid, xid, command, relation, label, name) \
+             AND e.xmin = d.xmin AND e.objid < m.oid::oid) THEN command END, name, has_list) \
+             FROM (VALUES {}) m (oid, xid, command, relation, label, name, has_list) \
              JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = relation::oid \
              AND d.classid = 'pg_type'::regclass AND d.deptype = 'i' WHERE NOT d.xmin = xid",
             publication.xid,

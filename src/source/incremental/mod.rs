@@ -29,6 +29,7 @@ mod plan;
 mod reader;
 mod scan;
 mod spelling;
+mod statistics;
 mod visibility;
 mod window;
 
@@ -39,6 +40,7 @@ pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};
 pub(crate) use spelling::{KeySpeller, Spelling};
+pub(crate) use statistics::await_statistics;
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
 

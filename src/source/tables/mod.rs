@@ -29,6 +29,7 @@ pub(crate) use known::all_types::{AllTypes, PartlyPublished};
 pub(crate) use known::layouts::LayoutEffect;
 pub(crate) use known::marks::StreamedCauses;
 pub(crate) use known::published::{PublishedTable, PublishedTables};
+pub(crate) use known::tally::StatisticsWait;
 pub(crate) use known::verification::{ComparisonResult, Evidence, TableResult, TableVersion};
 pub(super) use listing::Exposure;
 pub(crate) use listing::{

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::support::scene::REPORT_STATISTICS;
 use crate::support::{Connector, Kafka, Postgres, Record, Scene, Tail};
 
 pub(crate) const ORDERS: &str = "create table orders (id int primary key, note text)";
@@ -66,7 +67,8 @@ pub(crate) fn connector(scene: &Scene) -> Connector {
 pub(crate) fn without_events(scene: &mut Scene, sql: &str) {
     let alter = format!("alter publication {} set", scene.name);
     scene.sql(&format!(
-        "{alter} (publish = 'truncate'); {sql}; {alter} (publish = 'insert, update, delete')"
+        "{alter} (publish = 'truncate'); {sql}; {alter} (publish = 'insert, update, delete');
+         {REPORT_STATISTICS}"
     ));
 }
 

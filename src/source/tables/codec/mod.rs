@@ -7,6 +7,7 @@ mod column_history;
 mod packed;
 pub(super) mod published;
 mod released;
+mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -18,12 +19,14 @@ use serde::{Deserialize, Serialize};
 use super::known::all_types::AllTypes;
 use super::known::entry::{Membership, Unprobed};
 use super::known::facts::ColumnMark;
+use super::known::tally::UpdateTally;
 use super::known::{KnownTables, ListingScope};
 use crate::common::xid::Xid;
 use crate::offset::SnapshotMembers;
 use packed::{Migrations, decode_causes, encode_causes};
 use published::Published;
 pub(super) use released::{GuardedTable, ReleasedNames, ReleasedRestriction, RestrictedTable};
+use tally::EncodedTally;
 
 /// Each map but `moved` has table OIDs as its keys.
 #[derive(Serialize, Deserialize)]
@@ -49,6 +52,8 @@ struct Encoded {
     migrations: Option<Migrations>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     column_history: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    publication_updates: Option<EncodedTally>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     detached: BTreeSet<u32>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -86,6 +91,7 @@ impl KnownTables {
             migrations: Some(Migrations::of(self)),
             all_types: self.all_types.clone(),
             column_history: column_history::pack(self),
+            publication_updates: self.tally.as_ref().map(EncodedTally::from),
             detached: self.detached.clone(),
             guarded: self.released.guarded.clone(),
             unconfirmed: self.unconfirmed.clone(),
@@ -125,6 +131,7 @@ impl KnownTables {
             known.entry(oid).attached_before = Some(lsn);
         }
         known.all_types = encoded.all_types;
+        known.tally = encoded.publication_updates.map(UpdateTally::from);
         known.detached = encoded.detached;
         known.released = ReleasedNames {
             restrictions: encoded.restrictions,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::columns::{Finding, ListedTable};
 use super::obstacles::snapshot_exclusion;
+use super::operations::follow_options;
 use super::unsent::Interval;
 use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind};
@@ -24,6 +25,8 @@ pub(crate) struct Findings {
     pub(crate) warnings: BTreeMap<String, BTreeSet<Finding>>,
     /// The `schema.table` of the selected partitions that a detach has just removed from the publication.
     pub(crate) detached: Vec<String>,
+    /// The keys of `warnings` whose tables have a column list in the publication.
+    pub(crate) with_column_list: BTreeSet<String>,
 }
 
 impl Findings {
@@ -49,11 +52,11 @@ pub(super) fn compare(
 ) -> Findings {
     carry_over(before, now);
     now.publication.clone_from(&connector.publication.name);
-    now.options = captured.options.or(before.options);
+    let may_lack_operations = follow_options(connector, before, captured, now);
     for (oid, labels) in &captured.enum_labels {
         now.enums.insert(*oid, EnumFact::of(labels));
     }
-    let baseline = Baseline::new(before, captured);
+    let baseline = Baseline::new(before, captured, may_lack_operations);
     let mut findings = Findings::default();
     for table in captured.tables.iter().filter(|it| it.has_change_events) {
         let mut found = baseline.update_table(connector, table, now);
@@ -67,6 +70,9 @@ pub(super) fn compare(
         // A table that has lost a restriction has its own warning, and a snapshot would expose its values.
         if now.has(table) {
             findings.warn(&table.selected_as, found);
+            if table.has_column_list() {
+                findings.with_column_list.insert(table.selected_as.clone());
+            }
         }
     }
     for table in &captured.tables {
@@ -100,6 +106,8 @@ fn carry_over(before: &KnownTables, now: &mut KnownTables) {
 /// The state that a listing is compared with, indexed for the lookups of each table.
 struct Baseline<'k> {
     before: &'k KnownTables,
+    /// Whether an operation that is now wanted may have been left out since then.
+    may_lack_operations: bool,
     holders: BTreeMap<TableName, NameHolder>,
     /// The OIDs of the enum types in which a label was renamed.
     relabeled: BTreeSet<u32>,
@@ -108,7 +116,7 @@ struct Baseline<'k> {
 }
 
 impl<'k> Baseline<'k> {
-    fn new(before: &'k KnownTables, captured: &CapturedTables) -> Self {
+    fn new(before: &'k KnownTables, captured: &CapturedTables, may_lack_operations: bool) -> Self {
         let mut relabeled = BTreeSet::new();
         for (oid, labels) in &captured.enum_labels {
             if before
@@ -125,6 +133,7 @@ impl<'k> Baseline<'k> {
         }
         Self {
             before,
+            may_lack_operations,
             holders: before.published.holders(),
             relabeled,
             layouts,
@@ -242,32 +251,10 @@ impl<'k> Baseline<'k> {
                 causes.push(MarkCause::PartitionRemoved);
             }
         }
-        if before.membership(oid).is_some() && may_have_lacked_operations(connector, before, now) {
+        if before.membership(oid).is_some() && self.may_lack_operations {
             causes.push(MarkCause::ChangesUnpublished);
         }
         causes.into_iter().map(Finding::of_table).collect()
-    }
-}
-
-/// Whether the publication or the connector may have left out an operation that is now wanted, between the two listings.
-fn may_have_lacked_operations(
-    connector: &SourceConnector,
-    before: &KnownTables,
-    now: &KnownTables,
-) -> bool {
-    let (Some(earlier), Some(options)) = (before.options, now.options) else {
-        return false;
-    };
-    if connector.publication.tolerate_mismatch {
-        return false;
-    }
-    if earlier.skipped_wanted(connector) {
-        return true;
-    }
-    if before.publication == now.publication {
-        options.may_have_lacked(earlier, connector)
-    } else {
-        earlier.lack_wanted(connector)
     }
 }
 

@@ -10,6 +10,7 @@
 mod columns;
 mod migrations;
 mod obstacles;
+mod operations;
 #[cfg(test)]
 mod tests;
 mod unsent;
@@ -18,6 +19,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::known::all_types::AllTypes;
 use super::known::entry::{Membership, fingerprint, hash_of_lists};
+use super::known::tally::StatisticsWait;
 use super::known::{KnownTables, ListingScope};
 use super::listing::{CapturedTable, CapturedTables};
 use super::restrictions::{LastListing, LostRestriction};
@@ -134,6 +136,8 @@ pub(crate) fn outdated_topics(
     captured: &CapturedTables,
 ) -> OutdatedTopics {
     before.begin_listing();
+    // A command does not wait for statistics, so it assumes the worst of an altered publication.
+    before.statistics_wait = StatisticsWait::Failed;
     let known = compare(connector, &before, captured, Vec::new()).known;
     let oids = known.entries.keys().copied();
     OutdatedTopics {

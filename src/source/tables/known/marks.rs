@@ -241,6 +241,7 @@ impl KnownTables {
                     no_snapshot: None,
                     awaits_snapshot: false,
                     no_repair: None,
+                    has_column_list: false,
                 };
                 marked.insert(oid, table);
             }

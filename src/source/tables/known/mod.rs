@@ -10,6 +10,7 @@ pub(super) mod marks;
 mod moved;
 pub(super) mod options;
 pub(super) mod published;
+pub(super) mod tally;
 #[cfg(test)]
 mod tests;
 pub(super) mod verification;
@@ -21,12 +22,14 @@ use super::listing::CapturedTable;
 use crate::config::SourceConnector;
 use crate::observability::{LastComparison, MarkCause};
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
+use crate::source::catalog::PublicationRows;
 use all_types::AllTypes;
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
 use facts::{EnumFact, StoredTable};
 use layouts::Layouts;
 use options::PublicationOptions;
 use published::{Parent, PublishedTables};
+use tally::{StatisticsWait, UpdateTally};
 
 /// How many column layouts from the stream the offset stores until they are compared with the catalog.
 pub(super) const MAX_LAYOUTS: usize = 50;
@@ -44,6 +47,10 @@ pub(crate) struct KnownTables {
     pub(super) options: Option<PublicationOptions>,
     /// `None` if columns of unknown types were left out.
     pub(crate) all_types: Option<AllTypes>,
+    /// `None` if the server's statistics cannot be trusted, and in an offset of 0.9.0 or earlier.
+    pub(super) tally: Option<UpdateTally>,
+    /// What the next comparison knows about a pending tally. It is not stored.
+    pub(crate) statistics_wait: StatisticsWait,
     /// The entry of each table, by OID.
     pub(super) entries: BTreeMap<u32, TableEntry>,
     /// The OIDs of the detached partitions that the lists still select, and that are no longer published.
@@ -91,6 +98,12 @@ impl KnownTables {
     /// Whether the catalog has ever been listed.
     pub(crate) fn is_listed(&self) -> bool {
         self.scope.is_some()
+    }
+
+    /// The rows of the publications, if an alteration awaits the server's statistics.
+    pub(crate) fn pending_rows(&self) -> Option<&PublicationRows> {
+        let tally = self.tally.as_ref()?;
+        tally.is_pending.then_some(&tally.rows)
     }
 
     /// Returns the entry of the table `oid`, which is created if needed.

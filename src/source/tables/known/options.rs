@@ -2,7 +2,8 @@
 //!
 //! Postgres keeps no history of a publication's options, and the stream does not show what it omits. An operation can be
 //! removed and added again between two listings, and a start that fails for its lack stores no offset. So every new
-//! version of the publication's catalog row counts, even if it has the same operations.
+//! version of the publication's catalog row counts, even if it has the same operations, unless the
+//! [tally](super::tally) shows that no other version lay in between.
 
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;

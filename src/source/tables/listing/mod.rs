@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use super::detached::UnpublishedTable;
 use super::known::options::PublicationOptions;
+use super::known::tally::UpdateTally;
 use super::restrictions::Restrictions;
 use crate::common::diagnostic::Step;
 use crate::config::TableFilter;
@@ -59,6 +60,10 @@ impl CapturedTable {
     /// The partitions whose rows are sent under its name, and then the table itself.
     pub(super) fn parts(&self) -> impl Iterator<Item = &Origin> {
         self.partitions.iter().chain([&self.origin])
+    }
+
+    pub(crate) fn has_column_list(&self) -> bool {
+        self.exposure.has_column_list
     }
 
     pub(crate) fn rule_names(&self, filter: &TableFilter) -> RuleNames {
@@ -120,4 +125,6 @@ pub(crate) struct CapturedTables {
     pub(crate) widening_step: Option<Step>,
     /// `None` if the publication does not exist.
     pub(crate) options: Option<PublicationOptions>,
+    /// `None` if the publication does not exist, or the server's statistics cannot be trusted.
+    pub(crate) tally: Option<UpdateTally>,
 }

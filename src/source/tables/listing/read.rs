@@ -22,6 +22,7 @@ use crate::source::change_events::publication::{takes_every_table, widening_step
 use crate::source::listing::Restarts;
 use crate::source::tables::detached::UnpublishedTable;
 use crate::source::tables::known::options::PublicationOptions;
+use crate::source::tables::known::tally::UpdateTally;
 use crate::source::tables::restrictions::{RestrictionRows, Restrictions};
 use crate::source::{Inventory, RouteTable, TableRouting, follow_outboxes, is_change_table};
 
@@ -82,6 +83,7 @@ async fn list(
 struct CatalogRows {
     newest_oid: u32,
     publication: Publication,
+    tally: Option<UpdateTally>,
     selection: Selection,
     selected: Vec<Table>,
     senders: Senders,
@@ -100,6 +102,8 @@ impl CatalogRows {
         routing: RouteTable,
         stream: Option<&StreamTables<'_>>,
     ) -> Result<(Self, Box<SourceConnector>), Failure> {
+        // Before the snapshot, so that the count has no update that the listing lacks.
+        let update_count = Catalog::new(session).update_count().await?;
         let transaction = ReadTransaction::begin(session, ATTEMPT).await?;
         let newest_oid = session.number(ATTEMPT, NEWEST_OID).await?;
         let fresh;
@@ -121,6 +125,7 @@ impl CatalogRows {
         });
         let connector = &*following;
         let publication = catalog.publication_of(connector).await?;
+        let publication_rows = catalog.publication_rows(&publication.name).await?;
         let (selection, selected) = catalog.own_tables(&connector.tables).await?;
         let senders = Senders::read(catalog, connector, &publication, &selected).await?;
         #[cfg(debug_assertions)]
@@ -131,6 +136,13 @@ impl CatalogRows {
             origins: read_origins(catalog, &publication, &senders.tables).await?,
             definitions: DefinitionRows::read(catalog, &senders.tables).await?,
             attached: AttachedPartitions::read(session, &publication, &senders.tables).await?,
+            tally: update_count
+                .zip(publication_rows)
+                .map(|(count, rows)| UpdateTally {
+                    count,
+                    rows,
+                    is_pending: false,
+                }),
             newest_oid,
             publication,
             selection,
@@ -183,6 +195,7 @@ impl CatalogRows {
             widening_step: widening_step(connector, publication),
             options: (!publication.name.is_empty())
                 .then(|| PublicationOptions::of(publication, connector)),
+            tally: self.tally,
         })
     }
 

@@ -6,6 +6,7 @@ use crate::changes::incremental::assert_fold_is_table;
 use crate::changes::{connector, scene, scene_on};
 use crate::support::advice::{Follower, Step, paste};
 use crate::support::connector::write_files;
+use crate::support::scene::REPORT_STATISTICS;
 use crate::support::table_oracle::problems;
 use crate::support::{Connector, Postgres, Scene, Walpost};
 
@@ -65,6 +66,7 @@ fn a_delete_that_the_publication_lacked_during_a_stop_outdates_the_topic() {
             .resume(&mut site.walpost, site.scene.client())
             .unwrap();
         assert!(follower.taken[0].text.starts_with("ALTER PUBLICATION"));
+        site.scene.sql(REPORT_STATISTICS);
         assert_eq!(marks(&mut site), UNPUBLISHED);
 
         site.walpost.stop();

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use crate::changes::load::{self, Statement};
 use crate::changes::marker::MARKER;
 use crate::stage::{Servers, Stage};
+use crate::support::scene::REPORT_STATISTICS;
 
 /// The rows of the writers.
 const BUSY: Range<u32> = 0..15;
@@ -172,6 +173,7 @@ impl Database {
         self.sql(&format!(
             "{alter} (publish = 'truncate'); {changes} {alter} (publish = 'insert, update, delete')"
         ));
+        self.sql(REPORT_STATISTICS);
     }
 
     /// Writes for about a second.

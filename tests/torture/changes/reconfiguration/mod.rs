@@ -20,6 +20,7 @@ use crate::source;
 use crate::stage::Servers;
 use crate::support::advice::{self, Follower, describe};
 use crate::support::checker::Promise;
+use crate::support::scene::REPORT_STATISTICS;
 use crate::support::table_oracle::problems;
 use crate::support::{Scene, Walpost, connector, table_oracle, wait};
 use crate::transports::Transports;
@@ -213,7 +214,7 @@ impl<'a> Round<'a> {
     fn publish(&mut self, operations: &str) {
         let name = self.scene.name.clone();
         self.scene.sql(&format!(
-            "alter publication {name} set (publish = '{operations}')"
+            "alter publication {name} set (publish = '{operations}'); {REPORT_STATISTICS}"
         ));
     }
 
