@@ -3,7 +3,7 @@
 use crate::support::consumer::numbers;
 use crate::support::sentinel::Origin;
 use crate::support::sources::stream;
-use crate::support::{Kafka, Postgres, Scene, Walpost};
+use crate::support::{Kafka, Postgres, Scene, Walpost, verification};
 
 /// The stream describes the published columns only; code that counted by the catalog panicked.
 #[test]
@@ -35,6 +35,11 @@ fn columns_are_matched_by_name_when_the_publication_lists_some() {
     let records = tail.exactly(2);
     assert_eq!(numbers(records), [1, 2]);
     assert!(records.iter().all(|record| record.key_text() == "k"));
+    walpost.check_catalog();
+    verification::wait_for(&mut walpost, |status| {
+        let causes = status["loss_causes"].to_string();
+        causes.contains("the likely cause is a changed column list")
+    });
     walpost.stop();
     // A list without a column that we need is refused by the column's name.
     scene.sql(&format!(

@@ -8,6 +8,7 @@ mod deletes;
 mod formats;
 mod harmless;
 mod limits;
+mod maintenance;
 mod marks;
 mod old_keys;
 mod partitions;
