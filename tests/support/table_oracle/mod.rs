@@ -4,6 +4,7 @@
 pub(crate) mod advice;
 mod fold;
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -31,10 +32,8 @@ pub(crate) fn configure(connector: Connector) -> Connector {
         .set("publication.autocreate.mode", "disabled")
         .set("key.converter", JSON_CONVERTER)
         .set("key.converter.schemas.enable", "false")
-        .set("key.converter.replace.null.with.default", "false")
         .set("value.converter", JSON_CONVERTER)
         .set("value.converter.schemas.enable", "false")
-        .set("value.converter.replace.null.with.default", "false")
 }
 
 pub(crate) struct TableOracle {
@@ -50,6 +49,17 @@ impl TableOracle {
 
     pub(crate) fn records_read(&self) -> u64 {
         self.fold.records_read
+    }
+
+    /// Waits for the automatic snapshots, runs no command, and describes one difference of each table that has any.
+    pub(crate) fn differences(
+        &mut self,
+        scene: &mut Scene,
+        walpost: &mut Walpost,
+        tables: &[String],
+    ) -> Result<BTreeMap<String, String>, String> {
+        settle(scene, walpost)?;
+        Ok(self.fold.differences(scene, tables))
     }
 
     /// Judges these `tables` of the schema `public`, and returns how many of them the commands have repaired.

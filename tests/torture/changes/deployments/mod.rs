@@ -1,4 +1,5 @@
-//! Migrations for which Postgres sends no change, judged by [`TableOracle`].
+//! Migrations for which Postgres sends no change, under a file without any safety property. A topic must equal its
+//! table without any command, unless its migration needs a decision. [`TableOracle`] then judges the commands.
 //!
 //! The other acts need each key's exact history, which a changed key or a repair would break.
 
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use statements::{HIDING, ITEMS, Migration, PARTITIONED, RETURNING};
+use statements::{HIDING, ITEMS, Migration, NEW_COLUMNS, PARTITIONED, RETURNING};
 
 use super::load::{self, Statement, Transaction};
 use super::mixed;
@@ -21,14 +22,13 @@ use crate::support::table_oracle::{self, HIDDEN_COLUMN, TableOracle};
 use crate::support::{Connector, Worker, cleanup, wait};
 
 /// Where each round begins in the shuffled migrations. Each half of the act has all, and no table has one twice.
-const FIRST_MIGRATIONS: [usize; 4] = [0, 8, 4, 12];
+const FIRST_MIGRATIONS: [usize; 4] = [0, 10, 5, 15];
 
-/// One round. The four of an act have each strategy with and without a backlog.
+/// One round. Every second one has a backlog.
 #[derive(Debug, Default)]
 struct Deployment {
     /// Of the round in its act.
     index: usize,
-    strategy: &'static str,
     has_backlog: bool,
     /// In the order of [`ITEMS`].
     migrations: Vec<Migration>,
@@ -42,11 +42,8 @@ impl Deployment {
         let mut all = Migration::ALL;
         rng.shuffle(&mut all);
         all.rotate_left(FIRST_MIGRATIONS[index]);
-        let mut strategies = ["report", "snapshot"];
-        rng.shuffle(&mut strategies);
         Self {
             index,
-            strategy: strategies[index / 2],
             has_backlog: index % 2 == rng.usize(..2),
             migrations: all[..ITEMS.len()].to_vec(),
         }
@@ -55,6 +52,16 @@ impl Deployment {
     fn selected_tables(&self) -> Vec<String> {
         let tables = all_tables().filter(|it| *it != RETURNING || self.index % 2 == 1);
         tables.map(str::to_owned).collect()
+    }
+
+    /// The tables whose topics walpost must keep right by itself. [`PARTITIONED`] and [`RETURNING`] have lost rows.
+    fn unattended_tables(&self) -> Vec<String> {
+        ITEMS
+            .into_iter()
+            .zip(&self.migrations)
+            .filter(|(_, migration)| !migration.needs_decision())
+            .map(|(table, _)| table.to_owned())
+            .collect()
     }
 
     /// Half of the migrations have no change before them, and half none after them, for the stream to describe.
@@ -123,16 +130,15 @@ impl Deployments {
         let offset_file = cleanup::folder("offsets").join("offsets");
         let (worker, connector) =
             source::common_files(servers, &stage, (promise, store), &offset_file);
+        // A column that only a pattern accepts would rule out automatic snapshots.
+        let accepted = NEW_COLUMNS.map(|column| format!("public.{HIDING}.{column}"));
         let connector = table_oracle::configure(connector)
             .set("publish.via.partition.root", "true")
             .set(
                 "column.exclude.list",
                 &format!("public.{HIDING}.{HIDDEN_COLUMN}"),
             )
-            .set(
-                "column.rule.mismatch.accept.list",
-                &format!("public.{HIDING}[.].*"),
-            );
+            .set("column.rule.mismatch.accept.list", &accepted.join(","));
         let tables = Vec::from_iter(all_tables().map(str::to_owned));
         stage.start(1, &worker, &selecting(&connector, &tables), &[]);
         table_oracle::settle(&stage.scene, &mut stage.walposts[0]).unwrap();
@@ -183,12 +189,15 @@ impl Act for Deployments {
 
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
         self.deployment = Deployment::draw(self.seed, plan.round);
-        let connector = selecting(&self.connector, &self.deployment.selected_tables())
-            .set("migration.strategy", self.deployment.strategy);
+        let connector = selecting(&self.connector, &self.deployment.selected_tables());
         self.stage.stop();
         self.stage.rewrite_files(&self.worker, &connector);
         let server = Arc::clone(&self.stage.scene.postgres);
         let name = self.stage.scene.name.clone();
+        // A key that moved would be in two partitions, or its last record in one that the oracle does not read.
+        let topic = format!("{name}.public.{}", ITEMS[self.deployment.index]);
+        let kafka = &self.stage.scene.kafka;
+        kafka.grow_topic(&topic, kafka.topics()[&topic] + 1);
         let mut rng = mixed(self.seed ^ 0x10AD, plan.round);
         let transactions = self.deployment.transactions(&mut rng, &name);
         let migrate = move || load::write(&server, &name, &transactions);
@@ -227,11 +236,21 @@ impl Act for Deployments {
 
     fn conclude(&mut self) {
         let tables = self.deployment.selected_tables();
-        let stage = &mut self.stage;
-        match self
-            .oracle
-            .check(&mut stage.scene, &mut stage.walposts[0], &tables)
-        {
+        let unattended = self.deployment.unattended_tables();
+        let (scene, walpost) = (&mut self.stage.scene, &mut self.stage.walposts[0]);
+        match self.oracle.differences(scene, walpost, &unattended) {
+            Ok(differences) => {
+                for (table, difference) in differences {
+                    let text = format!("{table} needs a command, because {difference}");
+                    self.findings.breach(Breach::Altered, text);
+                }
+            }
+            Err(text) => self.findings.breach(Breach::Stuck, text),
+        }
+        if !self.findings.is_empty() {
+            return;
+        }
+        match self.oracle.check(scene, walpost, &tables) {
             Ok(repaired) => println!(
                 "torture: passed {}; commands have repaired {repaired} tables",
                 self.name()

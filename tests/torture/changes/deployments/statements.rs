@@ -3,8 +3,9 @@
 use crate::support::table_oracle::HIDDEN_COLUMN;
 
 /// Each has one migration in each round, so that no mark covers for a missing one.
-pub(super) const ITEMS: [&str; 8] = [
-    "item_0", "item_1", "item_2", "item_3", "item_4", "item_5", "item_6", "item_7",
+pub(super) const ITEMS: [&str; 10] = [
+    "item_0", "item_1", "item_2", "item_3", "item_4", "item_5", "item_6", "item_7", "item_8",
+    "item_9",
 ];
 
 /// Loses a partition in each round.
@@ -13,19 +14,31 @@ pub(super) const PARTITIONED: &str = "events";
 /// Is missing from `table.include.list` in every second round.
 pub(super) const RETURNING: &str = "returning_items";
 
-/// Has [`HIDDEN_COLUMN`], and thus gets no automatic snapshot.
+/// Has [`HIDDEN_COLUMN`].
 pub(super) const HIDING: &str = ITEMS[0];
 
-/// Writers name only `n` and `version`, which no migration changes.
+/// The names that migrations give to columns, and those that a recreated table gets back.
+pub(super) const NEW_COLUMNS: [&str; 9] = [
+    "rank", "token", "remark", "spare", "customer", "optional", "note", "tenant", "region",
+];
+
+/// Too large for its row, and incompressible, so Postgres omits it from an update that leaves it unchanged.
+const LARGE_VALUE: &str =
+    "(select string_agg(md5(random()::text || i || piece), '') from generate_series(1, 100) piece)";
+
+/// Writers name only `n`, `version`, `label` and `body`, which no migration renames.
 const CREATE: &str = "
     create type @_state as enum ('open', 'closed');
     create table @ (
         n serial, tenant int default 1, id serial, region text default 'north', version int,
         title varchar(20) default 'title', note text default 'note', amount int default 5,
-        spare int default 6, state @_state default 'open', primary key (tenant, id, region))";
+        spare int default 6, state @_state default 'open', price int default 8,
+        label text default 'label', body text, primary key (tenant, id, region))";
 
 const CREATE_PARTITIONED: &str = "
-    create table @ (part int default 4, n serial, version int, primary key (part, n)) partition by list (part);
+    create table @ (
+        part int default 4, n serial, version int, label text default 'label', body text,
+        primary key (part, n)) partition by list (part);
     do $$ begin for part in 0..4 loop
         execute format('create table @_%1$s partition of @ for values in (%1$s)', part);
     end loop; end $$;
@@ -50,10 +63,14 @@ pub(super) enum Migration {
     AddIndex,
     AlterHarmlessly,
     VacuumFull,
+    RewriteText,
+    RewriteInteger,
+    RewriteLargeValue,
+    ChangeDefault,
 }
 
 impl Migration {
-    pub(super) const ALL: [Self; 16] = [
+    pub(super) const ALL: [Self; 20] = [
         Self::AddDefault,
         Self::AddVolatileDefault,
         Self::RenameColumn,
@@ -70,7 +87,25 @@ impl Migration {
         Self::AddIndex,
         Self::AlterHarmlessly,
         Self::VacuumFull,
+        Self::RewriteText,
+        Self::RewriteInteger,
+        Self::RewriteLargeValue,
+        Self::ChangeDefault,
     ];
+
+    /// Whether it can leave keys without rows in the topic, which only an operator may delete.
+    pub(super) fn needs_decision(self) -> bool {
+        matches!(
+            self,
+            Self::Truncate
+                | Self::Recreate
+                | Self::Republish
+                | Self::ReplaceKey
+                | Self::RenameKey
+                | Self::KeyToText
+                | Self::KeyToBigint
+        )
+    }
 
     pub(super) fn sql(self, table: &str, publication: &str) -> String {
         let sql: &str = match self {
@@ -99,6 +134,10 @@ impl Migration {
             Self::AddIndex => "create index on @ (version)",
             Self::AlterHarmlessly => "alter table @ add optional int, alter title type varchar(40)",
             Self::VacuumFull => "vacuum full @",
+            Self::RewriteText => "alter table @ alter label type text using upper(label)",
+            Self::RewriteInteger => "alter table @ alter price type bigint using price * 100",
+            Self::RewriteLargeValue => "alter table @ alter body type text using upper(body)",
+            Self::ChangeDefault => "alter table @ alter label set default 'another label'",
         };
         sql.replace('@', table)
     }
@@ -126,8 +165,13 @@ fn create(table: &str, publication: &str) -> String {
     format!("{sql}; alter publication {publication} add table {table}")
 }
 
+/// A third of the rows have NULL in a column with a default, and half have a large value.
 pub(super) fn insert(table: &str, rows: u32) -> String {
-    format!("insert into {table} (version) select 0 from generate_series(1, {rows})")
+    format!(
+        "insert into {table} (version, label, body)
+         select 0, nullif('label ' || i % 3, 'label 0'), case when i % 2 = 0 then {LARGE_VALUE} end
+         from generate_series(1, {rows}) i"
+    )
 }
 
 /// Leaves most rows alone, so that their records stay outdated.
