@@ -1,5 +1,5 @@
 //! Rounds that change settings between their writes. The topic must then equal the table unless the status has a
-//! problem, and walpost's steps must make it equal.
+//! problem, and walpost's steps must make it equal. A renamed topic and added partitions must need no step.
 //!
 //! Each round has its own database and connector, and no faults.
 
@@ -181,6 +181,10 @@ impl<'a> Round<'a> {
                     self.scene.kafka.grow_topic(&topic, partitions + 1);
                 }
             }
+            Change::Partitioner => {
+                self.file
+                    .toggle("producer.override.partitioner", "consistent_random", None);
+            }
             Change::Skipped(letter) => {
                 self.file.set("skipped.operations", &format!("{letter},t"));
                 self.restart();
@@ -218,33 +222,30 @@ impl<'a> Round<'a> {
         ));
     }
 
-    /// No step can choose a key for the user, so the round brings the earlier key back itself.
+    /// The key stays deferrable until walpost has met it, because nothing shows it afterwards. walpost then stops, unless
+    /// the file names a key, in which case no step brings the earlier key back.
     fn shift_deferrable_key(&mut self) -> Result<(), String> {
         self.scene.sql(
             "alter table item replica identity full, drop constraint item_pkey, add primary key (id) deferrable",
         );
         self.scene.sql("update item set id = id + 1");
         self.write();
-        if self.walpost.is_running() {
-            self.resume()?;
+        if !self.walpost.is_running() {
+            self.restart();
         }
+        self.resume()?;
         self.scene
             .sql("alter table item drop constraint item_pkey, add primary key (id)");
         Ok(())
     }
 
     fn judge(&mut self) -> Result<(), String> {
-        if self.plan.needs_comparison() {
-            self.restart();
-            // A comparison shows added partitions only once a key that has moved is written again.
-            self.scene.sql("update item set v = default where id < 20");
-            self.resume()?;
-            self.compare_and_repair()?;
-        } else {
-            self.expect_no_silent_difference("after the changes")?;
-            self.restart();
-            self.expect_no_silent_difference("after a restart")?;
+        if self.plan.needs_no_step() {
+            self.expect_equal_by_itself()?;
         }
+        self.expect_no_silent_difference("after the changes")?;
+        self.restart();
+        self.expect_no_silent_difference("after a restart")?;
         // Further writes show whether the steps have removed the cause. They can also bring a new problem.
         let mut passes = 0;
         let probe = loop {
@@ -258,12 +259,29 @@ impl<'a> Round<'a> {
                 Err(_) => {}
             }
         };
-        if self.plan.is_harmless() && !self.steps.is_empty() {
-            return Err("a harmless change has needed steps".to_owned());
+        if self.plan.needs_no_step() && !self.steps.is_empty() {
+            return Err("the changes have needed steps".to_owned());
         }
         match table::difference(&mut self.scene, probe) {
             Some(difference) => Err(format!("all is well after the steps, but {difference}")),
             None => Ok(()),
+        }
+    }
+
+    fn expect_equal_by_itself(&mut self) -> Result<(), String> {
+        let probe = table::insert_probe(&mut self.scene);
+        let began = Instant::now();
+        // The connector can catch up before it has checked the catalog, and planned a snapshot.
+        loop {
+            let status = self.resume()?;
+            let verdict = match table::difference(&mut self.scene, probe) {
+                Some(difference) => Err(format!("without a step, {difference}")),
+                None => expect_well(&status, "without a step"),
+            };
+            if verdict.is_ok() || began.elapsed() > wait::SOON {
+                return verdict;
+            }
+            wait::pause(began);
         }
     }
 
@@ -281,17 +299,6 @@ impl<'a> Round<'a> {
             }
             wait::pause(began);
         }
-        Ok(())
-    }
-
-    fn compare_and_repair(&mut self) -> Result<(), String> {
-        let command = format!("walpost verify {} --repair", self.files.join(" "));
-        let output = advice::paste(&command, self.walpost.port()).text();
-        self.transcript += &format!("$ {command}\n{output}");
-        self.operate(|follower, walpost, client| {
-            follower.follow_output(&output, walpost, client)?;
-            follower.follow(walpost, client)
-        })?;
         Ok(())
     }
 

@@ -15,6 +15,8 @@ pub(super) enum Change {
     /// Adds or removes a `RegexRouter`.
     Topic,
     Partitions,
+    /// Sets or removes `producer.override.partitioner`.
+    Partitioner,
     /// `skipped.operations` has this letter for a while.
     Skipped(&'static str),
     /// The publication has only these operations, until the test or walpost's advice restores the others.
@@ -30,7 +32,7 @@ pub(super) enum Change {
 
 impl Change {
     fn draw(rng: &mut Rng) -> Self {
-        match rng.u8(..10) {
+        match rng.u8(..11) {
             0 => Self::KeyTransform,
             1 => Self::KeyConverter,
             2 => Self::KeySchemas,
@@ -45,17 +47,21 @@ impl Change {
                 is_restored: rng.bool(),
             },
             8 => Self::DeferrableKey,
+            9 => Self::Partitioner,
             _ => Self::draw_harmless(rng),
         }
     }
 
     fn draw_harmless(rng: &mut Rng) -> Self {
-        rng.choice([Self::ValueSchemas, Self::ValueDecimals])
+        rng.choice([Self::Partitions, Self::ValueSchemas, Self::ValueDecimals])
             .unwrap()
     }
 
     pub(super) fn is_harmless(self) -> bool {
-        matches!(self, Self::ValueSchemas | Self::ValueDecimals)
+        matches!(
+            self,
+            Self::Partitions | Self::ValueSchemas | Self::ValueDecimals
+        )
     }
 }
 
@@ -102,11 +108,15 @@ impl Plan {
         self.changes.iter().all(|(change, _)| change.is_harmless())
     }
 
-    /// The status notices neither added partitions nor shifted deferrable keys, so the manual asks for
-    /// `walpost verify --repair` after them.
-    pub(super) fn needs_comparison(&self) -> bool {
-        self.changes
+    /// Whether walpost must keep the topic right by itself. It fills a renamed topic, but a second rename returns to
+    /// a topic that has missed deletes.
+    pub(super) fn needs_no_step(&self) -> bool {
+        let others: Vec<Change> = self
+            .changes
             .iter()
-            .any(|(change, _)| matches!(change, Change::Partitions | Change::DeferrableKey))
+            .map(|(change, _)| *change)
+            .filter(|change| !change.is_harmless())
+            .collect();
+        matches!(others[..], [] | [Change::Topic])
     }
 }
