@@ -39,6 +39,8 @@ pub(super) struct Oracle {
     since_stream: Option<Vec<Operation>>,
     /// One of the operations has renamed the database at a time when the slot cannot prove that it is the same.
     has_unprovable_rename: bool,
+    /// An operation of the round can leave a row of change events unpublished until an operator acts.
+    may_need_repair: bool,
     pub(super) deleted_events: DeletedEvents,
     /// The records that were delivered and have expired, each partition's in their order.
     pub(super) expired: Vec<Record>,
@@ -59,6 +61,7 @@ impl Oracle {
     pub(super) fn note_operation(&mut self, operation: Operation, has_slot: bool) {
         self.operations.push(operation);
         self.has_lost_slot |= !has_slot;
+        self.may_need_repair |= !is_corrected_by_itself(operation);
         if self.can_lead_to_snapshot(operation) {
             self.unordered_events = None;
         }
@@ -187,6 +190,10 @@ impl Oracle {
         for problem in problems {
             report += &format!("\n  {}", describe(problem));
         }
+        assert!(
+            deployment.plan.tables == Tables::Outbox || self.may_need_repair || missing.is_empty(),
+            "walpost has not published every row by itself: {report}"
+        );
         let is_explained = !has_loss && (skipped.is_empty() || has_code(SKIP_CODE));
         assert!(
             is_explained || LOSS_CODES.into_iter().any(has_code),
@@ -222,6 +229,19 @@ fn is_harmless(operation: Operation) -> bool {
     matches!(
         operation,
         Operation::Kill | Operation::Crash | Operation::RenameDatabase | Operation::NewHost
+    )
+}
+
+/// Whether a connector for change events that streams again must publish every row after it, whatever its status says.
+fn is_corrected_by_itself(operation: Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Kill
+            | Operation::Crash
+            | Operation::Rename
+            | Operation::Reset
+            | Operation::NewPrefix
+            | Operation::WipeKafka
     )
 }
 
