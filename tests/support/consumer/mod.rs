@@ -203,6 +203,20 @@ impl Tail {
         }
     }
 
+    /// Also follows the partitions that `topic` has gained since it was last read. It now has `count`.
+    pub(crate) fn add_partitions(&mut self, topic: &str, count: usize) {
+        wait::until("Kafka shows the added partitions", wait::SOON, || {
+            partition_count(&self.consumer, &self.bootstrap, topic) == Some(count)
+        });
+        let mut list = TopicPartitionList::new();
+        for partition in (0..).take(count).skip(self.assigned[topic]) {
+            list.add_partition_offset(topic, partition, Offset::Beginning)
+                .unwrap();
+        }
+        self.consumer.incremental_assign(&list).unwrap();
+        self.assigned.insert(topic.to_owned(), count);
+    }
+
     /// Names the database whose events these topics receive, for [`Tail::exactly`].
     #[must_use]
     pub(crate) fn fed_by(mut self, origin: Origin) -> Self {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::tables::{EXTRA, TABLES, Table};
 use crate::support::Record;
 
-/// Stands for a TOAST value that an update has left unchanged.
+/// Stands for a TOAST value that an update has left unchanged, and that walpost has not read from the table.
 pub(super) const PLACEHOLDER: &str = "__debezium_unavailable_value";
 
 pub(super) type Columns = Map<String, Value>;

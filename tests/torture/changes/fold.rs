@@ -3,6 +3,8 @@
 //! The fold uses nothing but the records, and takes those of a key in the order of their partition,
 //! duplicates included. Partitions have no common order, so `source.lsn` relates a key change or a truncate
 //! to the records of other keys.
+//!
+//! A key's last record must be complete, unless the file asks for placeholders.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -10,6 +12,7 @@ use serde_json::Value;
 
 use super::event::{self, Columns, Event, Key, Op, PLACEHOLDER};
 use super::harm::Agreement;
+use super::omitted::Omitted;
 use super::tables::{BODY, TABLES};
 use crate::support::checker::{Breach, Findings};
 
@@ -23,8 +26,8 @@ struct Row {
     moved_at: Option<i64>,
 }
 
-#[derive(Default)]
 pub(super) struct Fold {
+    omitted: Omitted,
     rows: BTreeMap<Key, Row>,
     /// By the LSN of a key change, the row that the old key had at its first delivery.
     moved: HashMap<i64, Option<Row>>,
@@ -33,6 +36,15 @@ pub(super) struct Fold {
 }
 
 impl Fold {
+    pub(super) fn new(omitted: Omitted) -> Self {
+        Self {
+            omitted,
+            rows: BTreeMap::new(),
+            moved: HashMap::new(),
+            truncated_at: [0; TABLES.len()],
+        }
+    }
+
     pub(super) fn apply(&mut self, event: Event) {
         let previous = self.rows.remove(&event.key);
         let key_change = event.other_key.map(|_| event.lsn);
@@ -53,7 +65,7 @@ impl Fold {
                     moved_at: None,
                 };
                 match previous {
-                    _ if row.columns[BODY] != PLACEHOLDER => {}
+                    _ if self.omitted == Omitted::Read || row.columns[BODY] != PLACEHOLDER => {}
                     Some(mut previous) if key_change.is_none() => {
                         row.columns[BODY] = previous.columns[BODY].take();
                         row.moved_at = previous.moved_at;

@@ -7,13 +7,26 @@ use serde_json::Value;
 
 use super::event::{self, Columns, Event, Key, Op, PLACEHOLDER};
 use super::hiding::Hiding;
-use super::tables::{BODY, TABLES};
+use super::migrations::Migrated;
+use super::omitted::Omitted;
+use super::tables::{BODY, TABLES, Table};
 use crate::support::checker::{Breach, Findings};
 
 /// Returns the committed changes since the last call, for [`History::new`].
 pub(super) const TAKE: &str = "
     with taken as (delete from history returning *)
     select json_build_array(relation, old_row, new_row)::text, xid from taken order by seq";
+
+/// Stands in the history for the old row, where a copy has taken a table's name.
+const REPLACED: &str = "replaced";
+
+/// The statement by which a migration tells the history that it has replaced `table`.
+pub(super) fn record_replacement(table: Table) -> String {
+    format!(
+        "insert into history (relation, old_row) values ('{}', to_jsonb('{REPLACED}'::text))",
+        table.name
+    )
+}
 
 /// What a round may do besides delivering each change once.
 #[derive(Debug, Clone, Copy)]
@@ -33,42 +46,64 @@ struct Expected {
     after: Columns,
     other_key: Option<Value>,
     keeps_body: bool,
+    /// Of its change, among all changes of the round.
+    place: usize,
 }
 
-/// The expected records of each key, in order.
-pub(super) struct History(BTreeMap<Key, Vec<Expected>>);
+pub(super) struct History {
+    /// The expected records of each key, in order.
+    keys: BTreeMap<Key, Vec<Expected>>,
+    /// For each table, the place of its last truncate or replacement, or else 0. Its rows went without deletes.
+    emptied_at: [usize; TABLES.len()],
+    omitted: Omitted,
+}
 
 type Verdict<T> = Result<T, (Breach, String)>;
 
 impl History {
-    pub(super) fn new(changes: &[(String, i64)], hiding: Hiding) -> Self {
-        let mut history = Self(BTreeMap::new());
-        for (json, xid) in changes {
+    pub(super) fn new(changes: &[(String, i64)], hiding: Hiding, omitted: Omitted) -> Self {
+        let mut history = Self {
+            keys: BTreeMap::new(),
+            emptied_at: [0; TABLES.len()],
+            omitted,
+        };
+        for (place, (json, xid)) in changes.iter().enumerate() {
             let [table, old, new]: [Value; 3] = serde_json::from_str(json).unwrap();
             let table = event::table_index(table.as_str().unwrap());
             let is_truncate = old.is_null() && new.is_null();
+            if is_truncate || old == REPLACED {
+                history.emptied_at[table] = place;
+            }
             let visible = |row| hiding.visible(TABLES[table], event::columns(row)?);
             match (visible(old), visible(new)) {
                 (None, None) if !is_truncate => {}
-                (old, new) => history.add(table, *xid, old, new),
+                (old, new) => history.add(table, place, *xid, old, new),
             }
         }
         history
     }
 
-    fn add(&mut self, table: usize, xid: i64, old: Option<Columns>, new: Option<Columns>) {
+    fn add(
+        &mut self,
+        table: usize,
+        place: usize,
+        xid: i64,
+        old: Option<Columns>,
+        new: Option<Columns>,
+    ) {
         let key = |row: &Option<Columns>| Some(event::key_of(TABLES[table], row.as_ref()?));
         let (old_key, new_key) = (key(&old), key(&new));
         let keeps_body =
             (old.as_ref().zip(new.as_ref())).is_some_and(|it| it.0[BODY] == it.1[BODY]);
         let mut expect = |op, key: &Option<Value>, other_key: &Option<Value>, after| {
             let key = key.as_ref().map(Value::to_string).unwrap_or_default();
-            self.0.entry((table, key)).or_default().push(Expected {
+            self.keys.entry((table, key)).or_default().push(Expected {
                 op,
                 xid,
                 after,
                 other_key: other_key.clone(),
                 keeps_body,
+                place,
             });
         };
         if old_key.is_some() && old_key != new_key {
@@ -88,10 +123,11 @@ impl History {
         &self,
         events: &[Event],
         allowance: Allowance,
+        migrated: &Migrated,
         findings: &mut Findings,
     ) -> u64 {
         let mut by_key: BTreeMap<&Key, Vec<&Event>> =
-            self.0.keys().map(|key| (key, vec![])).collect();
+            self.keys.keys().map(|key| (key, vec![])).collect();
         for event in events {
             by_key.entry(&event.key).or_default().push(event);
         }
@@ -111,8 +147,13 @@ impl History {
             if key.1.is_empty() {
                 events.sort_by_key(|event| event.lsn);
             }
-            let expected = self.0.get(key).map_or(&[][..], Vec::as_slice);
-            match KeyHistory::new(expected).compare(&events, &xids, allowance, repeats_before) {
+            let expected = self.keys.get(key).map_or(&[][..], Vec::as_slice);
+            match KeyHistory::new(self, migrated, expected).compare(
+                &events,
+                &xids,
+                allowance,
+                repeats_before,
+            ) {
                 Ok(count) => duplicates += count,
                 Err((breach, text)) => {
                     let found = Vec::from_iter(events.iter().map(|it| (it.op, it.xid, it.lsn)));
@@ -131,6 +172,8 @@ impl History {
 
 /// Which of a key's expected records have arrived.
 struct KeyHistory<'a> {
+    history: &'a History,
+    migrated: &'a Migrated,
     expected: &'a [Expected],
     has_arrived: Vec<bool>,
     /// For each snapshot row, the index of the change that wrote it.
@@ -140,8 +183,10 @@ struct KeyHistory<'a> {
 }
 
 impl<'a> KeyHistory<'a> {
-    fn new(expected: &'a [Expected]) -> Self {
+    fn new(history: &'a History, migrated: &'a Migrated, expected: &'a [Expected]) -> Self {
         Self {
+            history,
+            migrated,
             expected,
             has_arrived: vec![false; expected.len()],
             reads: Vec::new(),
@@ -224,8 +269,7 @@ impl<'a> KeyHistory<'a> {
                 format!("a snapshot row has change {written:?}, which is not the last to arrive");
             return Err((Breach::Reordered, text));
         }
-        match written.and_then(|at| event::difference(&event.after, &self.expected[at].after, true))
-        {
+        match written.and_then(|at| self.difference(event, at)) {
             Some(text) => Err((Breach::Altered, format!("in a snapshot row, {text}"))),
             None => Ok(()),
         }
@@ -253,23 +297,46 @@ impl<'a> KeyHistory<'a> {
         } else {
             self.has_arrived[index] = true;
         }
-        match difference(event, &self.expected[index]) {
+        match self.difference(event, index) {
             Some(text) => Err((Breach::Altered, format!("in {}, {text}", what()))),
             None => Ok(()),
         }
     }
-}
 
-fn difference(event: &Event, expected: &Expected) -> Option<String> {
-    if event.op == Op::Read {
-        return event::difference(&event.after, &expected.after, true);
+    /// Describes how `event` differs from the expected record at `index`.
+    fn difference(&self, event: &Event, index: usize) -> Option<String> {
+        let expected = &self.expected[index];
+        let is_snapshot = matches!(event.op, Op::Read | Op::Incremental);
+        if !is_snapshot && event.other_key != expected.other_key {
+            return Some(format!("the other key is {:?}", event.other_key));
+        }
+        let mut after = event.after.clone();
+        if expected.keeps_body && self.stands_for_omitted_body(event, index) {
+            after[BODY] = expected.after[BODY].clone();
+        }
+        event::difference(&after, &expected.after, is_snapshot)
     }
-    if event.other_key != expected.other_key {
-        return Some(format!("the other key is {:?}", event.other_key));
+
+    /// Whether the body of `event` may stand for the one that the change at `index` has left unchanged. walpost reads
+    /// it later, so it finds any later body of the key, or no row.
+    fn stands_for_omitted_body(&self, event: &Event, index: usize) -> bool {
+        let Some(body) = event.after.get(BODY) else {
+            return false;
+        };
+        let is_placeholder = body == PLACEHOLDER;
+        let later = &self.expected[index + 1..];
+        match (self.history.omitted, event.op) {
+            (Omitted::Placeholder, Op::Create | Op::Update) => is_placeholder,
+            (Omitted::Read, Op::Create | Op::Update) if is_placeholder => {
+                later.iter().any(|it| it.op == Op::Delete)
+                    || self.expected[index].place < self.history.emptied_at[event.key.0]
+                    || !self.migrated.is_current(&event.key, event.suffix)
+            }
+            // A row of an incremental snapshot has the changes that were streamed while it waited.
+            (Omitted::Read, Op::Create | Op::Update | Op::Incremental) => {
+                later.iter().any(|it| it.after.get(BODY) == Some(body))
+            }
+            _ => false,
+        }
     }
-    let mut after = event.after.clone();
-    if expected.keeps_body && after.get(BODY).is_some_and(|body| body == PLACEHOLDER) {
-        after[BODY] = expected.after[BODY].clone();
-    }
-    event::difference(&after, &expected.after, false)
 }

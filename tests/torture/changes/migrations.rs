@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::event::Key;
 use super::hiding::{Hiding, Publication, STAGING};
+use super::history;
 use super::load::{self, NEW_VERSION, Statement, Transaction};
 use super::marker::MARKER;
 use super::snapshots;
@@ -223,8 +224,9 @@ impl Migrations<'_> {
         let table = [ITEMS, ITEMS, ACCOUNTS, DOCUMENTS][self.rng.usize(..4)];
         let name = table.name;
         let sql = format!(
-            "{}; alter table {name} replica identity {}; {} {}; {}",
+            "{}; {}; alter table {name} replica identity {}; {} {}; {}",
             self.replace_by_copy(name),
+            history::record_replacement(table),
             any_identity(self.rng),
             table.create_triggers(name),
             self.publish(table, name),

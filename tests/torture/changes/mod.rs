@@ -4,6 +4,7 @@ mod deployments;
 mod event;
 pub(crate) mod exposures;
 mod fold;
+mod growth;
 mod harm;
 mod hazards;
 mod hiding;
@@ -12,6 +13,7 @@ mod initial;
 mod load;
 pub(crate) mod marker;
 mod migrations;
+mod omitted;
 pub(crate) mod reconfiguration;
 mod repairs;
 mod snapshots;
@@ -32,6 +34,7 @@ use history::{Allowance, History};
 use initial::{Method, Snapshot};
 use load::{Load, Transaction};
 use migrations::{Migrated, Migrations};
+use omitted::Omitted;
 pub(crate) use repairs::Repairs;
 use tables::TABLES;
 
@@ -61,6 +64,7 @@ struct Setup {
     /// The replica identity of the partitioned table and all its partitions.
     partition_identity: &'static str,
     hiding: Hiding,
+    omitted: Omitted,
 }
 
 impl Setup {
@@ -83,6 +87,7 @@ impl Setup {
             decoding_memory: if rng.u8(..4) > 0 { "64kB" } else { "64MB" },
             partition_identity: tables::any_identity(rng),
             hiding: Hiding::draw(rng, act),
+            omitted: Omitted::Read,
         }
     }
 }
@@ -119,13 +124,14 @@ impl<'a> Changes<'a> {
         environment: &[(&'a str, &'a str)],
     ) -> Self {
         let mut rng = mixed(seed ^ 0xC4A6, number);
-        let setup = Setup::draw(
+        let mut setup = Setup::draw(
             &mut rng,
             seed.wrapping_add(number),
             promise,
             source::store(seed, number, promise),
             environment,
         );
+        setup.omitted = Omitted::of_act(number, environment);
         Self::with_setup(servers, seed, &mut rng, setup, environment)
     }
 
@@ -172,7 +178,7 @@ impl<'a> Changes<'a> {
                 repeats_changes: false,
             },
             goal: 0,
-            fold: Fold::default(),
+            fold: Fold::new(setup.omitted),
             findings: Findings::default(),
             events: 0,
             duplicates: 0,
@@ -376,6 +382,9 @@ impl Act for Changes<'_> {
         if self.stage.walposts.is_empty() {
             self.start(plan.round, &mut rng);
         } else {
+            if plan.round % 2 == 1 {
+                self.grow_topic(plan.round);
+            }
             self.migrate(plan.round, &mut load);
         }
         // This lets the slot's restart_lsn advance, which ends an earlier round's fallback to spilling.
@@ -442,15 +451,19 @@ impl Act for Changes<'_> {
         marker::search(&self.stage, &topics, offset_file, &mut self.findings);
         self.events += events.len() as u64;
         self.setup.method.check(&events, &mut self.findings);
-        let history = History::new(&self.stage.ask_surely(history::TAKE), self.setup.hiding);
-        self.duplicates += history.compare(&events, self.allowance, &mut self.findings);
+        growth::check(&events, &mut self.findings);
+        let changes = self.stage.ask_surely(history::TAKE);
+        let history = History::new(&changes, self.setup.hiding, self.setup.omitted);
+        self.duplicates +=
+            history.compare(&events, self.allowance, &self.migrated, &mut self.findings);
         if self.findings.is_empty() {
             let rows = self.table_rows();
             let migrated = &self.migrated;
             events.retain(|event| migrated.is_current(&event.key, event.suffix));
             self.fold
                 .retain(|key, suffix| migrated.is_current(key, suffix));
-            snapshots::compare(&mut self.stage, &events, &rows, &mut self.findings);
+            let joining = Fold::new(self.setup.omitted);
+            snapshots::compare(&mut self.stage, joining, &events, &rows, &mut self.findings);
             events.into_iter().for_each(|event| self.fold.apply(event));
             self.fold.compare(rows, &mut self.findings);
         }
@@ -534,5 +547,6 @@ fn files(
         .set("key.converter.schemas.enable", "false")
         .set("value.converter", JSON_CONVERTER)
         .set("value.converter.schemas.enable", "false");
+    let connector = setup.omitted.configure(connector);
     (worker, setup.hiding.configure(connector))
 }

@@ -160,7 +160,7 @@ impl<'a> Repairs<'a> {
         let under_load = self.repair();
         writers.into_iter().for_each(|it| it.join().unwrap());
         let repaired = self.judge_repair(&after_gap);
-        // A key change leaves a placeholder for its TOAST value, so a proof needs a quiet moment.
+        // Changes in flight can leave a key unproven, so a proof needs a quiet moment.
         let last = self.repair();
         self.judge_repair(&repaired);
         if !self.changes.findings.is_empty() {

@@ -13,6 +13,7 @@ use super::migrations::Migrated;
 use super::tables::TABLES;
 use crate::stage::Stage;
 use crate::support::checker::Findings;
+use crate::support::table_oracle::list;
 use crate::support::{http, usage};
 
 /// Rows whose TOAST values no writer changes, so that only a snapshot brings them to a new consumer.
@@ -107,15 +108,24 @@ pub(super) fn completed(stage: &Stage, migrated: &Migrated) -> Result<(), String
             && cause.contains("takes no snapshot of the table")
             && migrated.is_former_partition(it["table"].as_str().unwrap())
     };
-    match snapshots.find(|it| it["state"] != "completed" && !is_obsolete(it) && !is_withheld(it)) {
+    // A further migration can rule out an automatic snapshot, and the topic then stays outdated.
+    let outdated = list(&status["marked_tables"]);
+    let is_ruled_out = |it: &Value| {
+        it["state"] == "stopped" && outdated.iter().any(|mark| mark["table"] == it["table"])
+    };
+    let has_ended = |it: &Value| {
+        it["state"] == "completed" || is_obsolete(it) || is_withheld(it) || is_ruled_out(it)
+    };
+    match snapshots.find(|it| !has_ended(it)) {
         Some(snapshot) => Err(format!("a snapshot is not complete: {snapshot}")),
         None => Ok(()),
     }
 }
 
-/// Folds only the `events` of this round, for the tables that it has signaled.
+/// Gives an empty `fold` only the `events` of this round, for the tables that it has signaled.
 pub(super) fn compare(
     stage: &mut Stage,
+    mut fold: Fold,
     events: &[Event],
     rows: &BTreeMap<Key, Columns>,
     findings: &mut Findings,
@@ -125,7 +135,7 @@ pub(super) fn compare(
          select split_part(data::json -> 'data-collections' ->> 0, '.', 2), 0::bigint from taken",
     );
     let tables = Vec::from_iter(signaled.iter().map(|(name, _)| event::table_index(name)));
-    let (mut fold, mut rows) = (Fold::default(), rows.clone());
+    let mut rows = rows.clone();
     let events = events.iter().filter(|event| tables.contains(&event.key.0));
     events.for_each(|event| fold.apply(event.clone()));
     rows.retain(|key, _| tables.contains(&key.0));

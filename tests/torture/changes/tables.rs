@@ -4,7 +4,7 @@ use super::hiding::Hiding;
 use super::load::NEW_VERSION;
 use super::marker::{self, MARKER};
 
-/// The only column whose values are large enough for TOAST.
+/// The only column whose values are large enough for TOAST. Its storage rules out compression.
 pub(super) const BODY: &str = "body";
 
 /// The columns that schema changes add, rename and drop begin with this. No name is used twice.
@@ -175,7 +175,7 @@ impl Table {
              create table {name} (
                  {definitions}, n int not null, version bigint not null default nextval('versions'),
                  amount int not null, state {name}_state, {EXCLUDED} text, {MASKED} {masked_type},
-                 note text, body text, primary key ({key})) {partitioning};
+                 note text default 'no note', body text, primary key ({key})) {partitioning};
              alter table {name} alter body set storage external, replica identity {identity};
              {}",
             self.create_triggers(name)
