@@ -68,8 +68,6 @@ struct Round<'a> {
     plan: &'a Plan,
     rng: Rng,
     scene: Scene,
-    /// The arguments that name walpost's files.
-    files: Vec<String>,
     file: ConnectorFile,
     /// The latest process, which may have ended.
     walpost: Walpost,
@@ -114,8 +112,7 @@ impl<'a> Round<'a> {
             file: ConnectorFile {
                 path: files.last().unwrap().into(),
             },
-            walpost: Walpost::start_files(files.clone(), &[]).allowing_any_warning(),
-            files,
+            walpost: Walpost::start_files(files, &[]).allowing_any_warning(),
             steps: Vec::new(),
             transcript: String::new(),
         }
