@@ -26,6 +26,7 @@ pub(crate) mod sample;
 mod security;
 mod storage;
 mod tools;
+mod topic_ledger;
 mod transport;
 mod unreachable;
 mod written_ends;
@@ -76,6 +77,7 @@ pub(crate) use rebootstrap::{
 pub(crate) use resolved::ResolvedSettings;
 pub(crate) use storage::{StorageKind, storage_producer};
 pub(crate) use tools::{KafkaTools, sufficient_limit};
+pub(crate) use topic_ledger::TopicLedger;
 pub(crate) use transport::{Fallback, TransportKind, TransportMode};
 pub(crate) use unreachable::fail_fast_if_unreachable;
 pub(crate) use written_ends::{TopicEnds, WrittenEnds, short_topic_id};

@@ -19,6 +19,7 @@ pub(crate) enum KeyPartitioner {
 }
 
 impl KeyPartitioner {
+    /// Offsets store indexes into this, so its order must not change.
     pub(crate) const ALL: [Self; 3] = [Self::Murmur2, Self::Consistent, Self::Fnv1a];
 
     /// The partitioner of a producer with these validated properties.

@@ -44,7 +44,7 @@ pub(crate) use status::lasting::{describe_incident, warn_of_loss};
 pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{
     CHANGED_COLUMN_LIST, ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus,
-    MarkedTable, RepairObstacle,
+    MarkedTable, RepairObstacle, UnusedPartitions, UnusedPartitionsStatus,
 };
 pub(crate) use status::problems::{Problem, ProblemKind, Severity};
 pub(crate) use status::proof::{

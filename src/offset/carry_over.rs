@@ -15,6 +15,7 @@
 //! | `snapshots.known` | Kept | Kept | Only the outdated topics count, by the names of their tables |
 //! | `hidden_names` | Kept | Kept | Kept, without OIDs and column numbers |
 //! | `snapshots.work` | Kept | Kept | The same |
+//! | `topics` | Kept | Kept | The same |
 //! | `source_time_us` | Kept | Dropped if the LSN advances | The same |
 //! | `possible_losses` | Kept | Kept; raised if the new LSN skips events, or if the tables of change events are lost | The same |
 //! | `lasting_losses` | Kept | Kept | The same |
@@ -39,6 +40,7 @@ use super::{
 };
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::xid::FullXid;
+use crate::kafka::TopicLedger;
 
 /// What an adopted offset must say about the topics of its new connector.
 #[derive(Debug, Clone, Copy, Default)]
@@ -94,6 +96,7 @@ impl OffsetState {
             publications,
             lost_roots,
             mut snapshots,
+            topics,
             source_time_us,
             possible_losses,
             lasting_losses,
@@ -129,6 +132,7 @@ impl OffsetState {
         self.possible_losses
             .recall(self.mode, possible_losses, lasting_losses);
         self.source_time = SourceTime::recalled(source_time_us, at.map(ResumePoint::lsn));
+        self.topics = TopicLedger::decode(topics);
         self.publications = publications;
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::backlog::Backlog;
-use super::codec::names::{HIDDEN_NAMES, KNOWN, LOST_ROOTS, TABLES, WORK};
+use super::codec::names::{HIDDEN_NAMES, KNOWN, LOST_ROOTS, TABLES, TOPICS, WORK};
 
 /// The name and the text of a member that grows with the tables.
 pub(super) type SharedMember = (&'static str, Arc<str>);
@@ -60,7 +60,7 @@ impl From<Map<String, Value>> for Draft {
             shared: Vec::new(),
             backlog: None,
         };
-        for name in [TABLES, LOST_ROOTS, WORK, KNOWN, HIDDEN_NAMES] {
+        for name in [TABLES, LOST_ROOTS, WORK, KNOWN, HIDDEN_NAMES, TOPICS] {
             if let Some(Value::String(text)) = draft.members.get(name) {
                 let text = Arc::from(text.as_str());
                 draft.share(name, text);

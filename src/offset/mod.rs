@@ -244,6 +244,11 @@ impl OffsetStore {
         &self.state.snapshots
     }
 
+    /// How the keys of the topics of change events were placed, from [`OffsetStore::recall`] on.
+    pub(crate) fn topics(&self) -> &crate::kafka::TopicLedger {
+        &self.state.topics
+    }
+
     /// The state of incremental snapshots; `None` if the connector publishes an outbox.
     pub(crate) fn snapshots_if_any(&self) -> Option<&SnapshotLog> {
         (self.state.mode == Mode::ChangeEvents).then_some(&self.state.snapshots)

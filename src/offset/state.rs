@@ -14,6 +14,7 @@ use super::{
 };
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::SourceConnector;
+use crate::kafka::TopicLedger;
 
 /// The live counterpart of [`Metadata`]. The stream is ahead of the stored offset, so several parts keep
 /// a version for each LSN.
@@ -28,6 +29,7 @@ pub(super) struct OffsetState {
     pub(super) horizon: HorizonTracker,
     pub(super) wal_evidence: EvidenceLog,
     pub(super) snapshots: SnapshotLog,
+    pub(super) topics: TopicLedger,
     pub(super) source_time: SourceTime,
     pub(super) possible_losses: PossibleLosses,
     pub(super) stamp: StartStamp,
@@ -113,6 +115,7 @@ impl OffsetState {
         };
         if self.mode == Mode::ChangeEvents {
             metadata.snapshots = self.snapshots.advance_to(at);
+            metadata.topics = self.topics.for_offset();
             metadata.source_time_us = self.source_time.greatest_us();
         }
         metadata.possible_losses = self.possible_losses.stored();

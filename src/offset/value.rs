@@ -10,6 +10,7 @@ use super::{
 };
 use crate::common::lasting_losses::LossEntry;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::kafka::TopicLedger;
 
 /// An offset that a store has read, or that an operator has supplied.
 #[derive(Debug)]
@@ -42,6 +43,8 @@ pub(crate) struct Metadata {
     pub(super) hidden_names: Option<Arc<str>>,
     /// Only with change events.
     pub(crate) snapshots: SnapshotMembers,
+    /// The text of a [`TopicLedger`]. Only with change events, and not in offsets of 0.9.0 or earlier.
+    pub(super) topics: Option<Arc<str>>,
     /// The greatest published source time, in microseconds since the Unix epoch by the primary's clock.
     /// Only with change events, and not in offsets of 0.6.0 or earlier.
     pub(super) source_time_us: Option<i64>,
@@ -109,6 +112,11 @@ impl Offset {
             history.retain(|witness| Some(witness.lsn) <= at);
         }
         horizon
+    }
+
+    /// How the keys of the connector's topics were placed.
+    pub(crate) fn topics(&self) -> TopicLedger {
+        TopicLedger::decode(self.metadata.topics.clone())
     }
 
     /// The record that the connector has waited for its tables to be created.

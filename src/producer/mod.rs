@@ -25,6 +25,7 @@ mod batch_size;
 mod batching;
 mod client;
 mod dispatcher;
+mod ledger;
 mod topics;
 mod transaction;
 
@@ -47,6 +48,7 @@ pub(crate) use client::choice::{probe_transport, probe_transport_at_start};
 pub(crate) use client::transport::validate_transport;
 use dispatcher::queued::Tracking;
 use dispatcher::{Dispatcher, Urgency};
+pub(crate) use ledger::TopicProbe;
 use topics::Topics;
 pub(crate) use topics::creation_group;
 pub(crate) use topics::limits::RecordLimits;

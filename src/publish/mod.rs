@@ -18,6 +18,7 @@ mod new_topic;
 mod observers;
 mod outage;
 pub(crate) mod ownership;
+mod partitioning;
 mod pipeline;
 mod possible_loss;
 pub(crate) mod produce;

@@ -67,7 +67,7 @@ pub(crate) use poison::{Poison, PoisonCause};
 pub(crate) use shared_topics::{SharedTopic, TopicOwners, shared_default_topics};
 pub(crate) use table_router::{
     ChangeColumns, fixed_change_topic, publishes_changes, raw_topic, route_table, routed_topic,
-    router_of, unrouted_warning,
+    router_of, unfiltered_change_topic, unrouted_warning,
 };
 pub(crate) use types::calendar::timestamp_micros;
 

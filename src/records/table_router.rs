@@ -8,7 +8,7 @@ use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table, UnchangedToast};
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, names, transform};
-use crate::config::SourceConnector;
+use crate::config::{SourceConnector, TransformKind};
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, TableRouter, TableRouting};
 
@@ -78,6 +78,20 @@ pub(crate) fn fixed_change_topic(
         &connector.routing.transforms,
         raw_topic(connector, schema, table),
     )
+}
+
+/// As [`fixed_change_topic`], for the change events that no filter drops.
+pub(crate) fn unfiltered_change_topic(
+    connector: &SourceConnector,
+    schema: &str,
+    table: &str,
+) -> Option<String> {
+    let unfiltered = connector
+        .routing
+        .transforms
+        .iter()
+        .filter(|transform| !matches!(transform.kind, TransformKind::Filter));
+    transform::final_topic(unfiltered, raw_topic(connector, schema, table))
 }
 
 /// The columns of a table in its change events, before any transform.

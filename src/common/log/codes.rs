@@ -312,6 +312,8 @@ log_codes! {
     KafkaTransactionOpen = "kafka_transaction_open", "kafka-reference.md#transactions";
     /// The Kafka client has reported an error that has no code of its own.
     KafkaError = "kafka_error", "troubleshooting.md#kafka-errors";
+    /// A topic of change events has gained partitions, or the partitioner has changed.
+    PartitioningChanged = "partitioning_changed", "change-events-tables.md#partitions-of-a-topic";
     /// A topic does not exist.
     TopicMissing = "topic_missing", "kafka.md#topics-and-replication-factor";
     /// Kafka rejects the settings of a new topic.

@@ -69,6 +69,14 @@ pub(in super::super) static OWN: Family = Family {
              count as outdated.",
         ),
         works(
+            "partitioning.confirmed",
+            Kind::List,
+            "",
+            "With change events, the changes that may [move keys to other partitions](change-events-tables.md#partitions-of-a-topic): \
+             `topic:count` for a topic that has gained partitions, or the name of a new partitioner. A consumer that \
+             reads the earlier records may then end with wrong rows.",
+        ),
+        works(
             "database.target.session.attrs",
             Kind::Choice(&[
                 "any",

@@ -54,6 +54,8 @@ pub(crate) struct ChangeEvents {
     pub(crate) migration_max_rows: u64,
     /// `migration.pruned.tables`.
     pub(crate) pruned_tables: Vec<Pattern>,
+    /// `partitioning.confirmed`.
+    pub(crate) confirmed_partitioning: Vec<String>,
     pub(crate) destination: DestinationSettings,
 }
 
@@ -102,6 +104,7 @@ impl ChangeEvents {
             },
             migration_max_rows: own.number("migration.snapshot.max.rows"),
             pruned_tables: own.patterns("migration.pruned.tables"),
+            confirmed_partitioning: own.list("partitioning.confirmed"),
             destination: DestinationSettings::read(settings),
         })
     }

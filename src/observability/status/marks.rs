@@ -204,4 +204,29 @@ pub(crate) struct MarkStatus {
     pub(crate) marked_tables: Vec<MarkedTable>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_comparison: Option<LastComparison>,
+    #[serde(skip_serializing_if = "UnusedPartitionsStatus::is_empty")]
+    pub(crate) unused_partitions: UnusedPartitionsStatus,
+}
+
+/// The topics that have gained partitions which their keys do not use.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct UnusedPartitionsStatus {
+    pub(crate) topics: Vec<UnusedPartitions>,
+    /// The settings that replace the first of them with new topics.
+    pub(crate) steps: Vec<Step>,
+}
+
+impl UnusedPartitionsStatus {
+    fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct UnusedPartitions {
+    pub(crate) topic: String,
+    /// Keys go only to the partitions below this number.
+    pub(crate) used: u32,
+    pub(crate) partitions: u32,
 }

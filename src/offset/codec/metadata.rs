@@ -44,6 +44,7 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
             known: text(names::KNOWN).map(Arc::from),
             backlog: None,
         },
+        topics: text(names::TOPICS).map(Arc::from),
         source_time_us: number(names::SOURCE_TIME_US).filter(|time_us| *time_us > 0),
         possible_losses: members
             .get(names::POSSIBLE_LOSSES)
@@ -69,6 +70,7 @@ pub(super) fn encode(mut members: Map<String, Value>, metadata: Metadata) -> Dra
         lost_roots,
         hidden_names,
         snapshots,
+        topics,
         source_time_us,
         possible_losses,
         lasting_losses,
@@ -104,6 +106,7 @@ pub(super) fn encode(mut members: Map<String, Value>, metadata: Metadata) -> Dra
         (names::WORK, snapshots.work),
         (names::KNOWN, snapshots.known),
         (names::HIDDEN_NAMES, hidden_names),
+        (names::TOPICS, topics),
     ] {
         if let Some(text) = text {
             draft.share(name, text);

@@ -16,6 +16,7 @@ pub(crate) const LOST_ROOTS: &str = "walpost_lost_roots";
 pub(crate) const WORK: &str = "walpost_snapshots";
 pub(crate) const KNOWN: &str = "walpost_snapshot_tables";
 pub(crate) const HIDDEN_NAMES: &str = "walpost_hidden_names";
+pub(crate) const TOPICS: &str = "walpost_topics";
 pub(super) const SOURCE_TIME_US: &str = "walpost_source_time_us";
 pub(super) const POSSIBLE_LOSSES: &str = "walpost_drift";
 pub(super) const LASTING_LOSSES: &str = "walpost_losses";

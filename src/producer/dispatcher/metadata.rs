@@ -103,6 +103,13 @@ impl Dispatcher {
             let ends = topic.queues.iter().map(|&index| self.queues[index].end);
             self.ends.set_topic(name, id, ends.collect());
         }
+        if let Some(topic) = self.topics.get_mut(name)
+            && let Some(ledger) = &topic.ledger
+            && !leaders.is_empty()
+        {
+            let id = self.watch.topic_id(topic.watched).unwrap_or(0);
+            topic.key_partitions = Some(ledger.observe(name, id, leaders.len() as u32) as usize);
+        }
         for (placement, record) in records {
             let topic = self.topics.get_mut(name);
             match topic.and_then(|topic| topic.queue_index(placement)) {

@@ -32,7 +32,7 @@ use super::client::transport::Transport;
 use crate::common::error::Failure;
 use crate::common::log::CodedMessage;
 use crate::common::record::Record;
-use crate::kafka::{Settings, WrittenEnds};
+use crate::kafka::{Settings, TopicLedger, WrittenEnds};
 use backlog::BacklogDetector;
 use disconnects::DisconnectDiagnosis;
 use pacing::Pacing;
@@ -70,12 +70,20 @@ struct Topic {
     queues: Vec<usize>,
     /// Index in the [`TopicWatch`].
     watched: usize,
+    /// Only for a topic of change events.
+    ledger: Option<TopicLedger>,
+    /// The number of partitions that the ledger has for the topic's keys.
+    key_partitions: Option<usize>,
 }
 
 impl Topic {
     /// Index of the queue for a record.
     fn queue_index(&mut self, placement: Placement) -> Option<usize> {
-        let partition = self.partitioner.partition(placement, self.queues.len());
+        let count = match (placement, self.key_partitions) {
+            (Placement::Hash(_), Some(count)) => count.min(self.queues.len()),
+            _ => self.queues.len(),
+        };
+        let partition = self.partitioner.partition(placement, count);
         self.queues.get(partition).copied()
     }
 }
@@ -183,6 +191,8 @@ impl Dispatcher {
                 partitioner: self.partitioner.clone(),
                 queues: Vec::new(),
                 watched: self.watch.add(Arc::clone(&name), at),
+                ledger: None,
+                key_partitions: None,
             });
         for (partition, &id) in leaders.iter().enumerate() {
             let known = self.brokers.iter().position(|broker| broker.id == id);
@@ -207,6 +217,27 @@ impl Dispatcher {
                 );
                 self.queues.push(queue);
             }
+        }
+    }
+
+    /// Hashes the keys of a known topic over the partitions that `ledger` has for it.
+    pub(super) fn follow_ledger(&mut self, name: &str, ledger: &TopicLedger) {
+        let Some(topic) = self.topics.get_mut(name) else {
+            return;
+        };
+        if topic.ledger.is_some() {
+            return;
+        }
+        let partitions = topic.queues.len() as u32;
+        // The topic's id follows with its first lookup.
+        let count = ledger
+            .key_partitions(name)
+            .unwrap_or_else(|| ledger.observe(name, 0, partitions));
+        topic.ledger = Some(ledger.clone());
+        topic.key_partitions = Some(count as usize);
+        // Only the id shows whether the topic has grown or is a new one.
+        if count != partitions {
+            self.watch.require_lookup(topic.watched);
         }
     }
 

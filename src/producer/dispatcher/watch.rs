@@ -75,6 +75,8 @@ struct WatchedTopic {
     is_used: bool,
     last_record_at: Option<Instant>,
     is_in_lookup: bool,
+    /// Its records wait for a lookup that lists its partitions.
+    needs_partitions: bool,
     /// When an acknowledged offset last failed to prove that the topic is still the same.
     unverified_ack_at: Option<Instant>,
     waiting: UnassignedRecords,
@@ -125,6 +127,7 @@ impl TopicWatch {
             is_used: true,
             last_record_at: None,
             is_in_lookup: false,
+            needs_partitions: false,
             unverified_ack_at: None,
             waiting: Vec::new(),
         });
@@ -160,6 +163,13 @@ impl TopicWatch {
             }
         }
         false
+    }
+
+    /// Makes the topic's next records wait for a lookup that has its id and its partitions.
+    pub(super) fn require_lookup(&mut self, index: usize) {
+        let topic = &mut self.topics[index];
+        topic.verified_at = None;
+        topic.needs_partitions = true;
     }
 
     /// Keeps a record until a [`LookupResult`] returns it.
@@ -334,6 +344,13 @@ impl WatchedTopic {
             // Any other error, such as a missing ACL, is reported when the records are sent.
             _ => {}
         }
+        if self.needs_partitions
+            && description.leaders.is_empty()
+            && description.error != Code::TopicAuthorizationFailed
+        {
+            return None;
+        }
+        self.needs_partitions = false;
         self.verified_at = Some(now);
         self.unverified_ack_at.take_if(|at| *at <= began);
         // A lookup that began before the wait may have seen a topic that has been deleted since.

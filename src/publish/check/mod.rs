@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::key_refusals::JudgedTables;
 use super::ownership;
+use super::partitioning::verify_partitioner;
 use super::startup::probes::{late_tables_of, plan_with_probes};
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
 use super::table_findings::TableFindings;
@@ -430,6 +431,13 @@ async fn decision(
     facts: &StartupFacts,
     checks: &mut Checks,
 ) -> Result<Outcome, Failure> {
+    if connector.change_events.is_some()
+        && let Some(offset) = &facts.lineage.offset
+    {
+        let ledger = offset.topics();
+        let known = known_in(facts);
+        Box::pin(verify_partitioner(connector, &ledger, &known)).await?;
+    }
     let late_tables = late_tables_of(facts, &Arc::new(connector.clone()));
     let request = Request::dry_run(connector, None);
     let plan = plan_with_probes(session, facts, &request, &late_tables).await?;

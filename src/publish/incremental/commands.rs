@@ -238,6 +238,7 @@ impl IncrementalSnapshots {
             let receipt = self.queue.apply(&request, tables).into_receipt();
             self.checkpoints.reply_once_stored(reply, receipt);
         }
+        self.follow_topics(captured);
         self.follow_marks(captured, &discovery.migrated);
         // Only the first job ever has a key, so this one is new or has started over.
         if self

@@ -12,7 +12,7 @@
 //! - `load` queues and follows the tables of `snapshot.method=incremental`.
 //! - Schema changes: `findings` logs them, and `remedies` acts on the marks. `old_keys` publishes the
 //!   tombstones that precede the snapshot of a table whose key has changed. `alterations` waits for the evidence
-//!   that an altered publication has lost nothing.
+//!   that an altered publication has lost nothing. `topics` notices recreated and grown topics.
 //!
 //! Without a signal table, a client sends its request to the running process. A logical decoding message would be a
 //! write to the database, and would let any role send an SQL condition.
@@ -39,6 +39,7 @@ mod remedies;
 mod rewrites;
 mod status;
 mod stored_tables;
+mod topics;
 mod waits;
 
 use std::sync::Arc;
@@ -58,7 +59,7 @@ use crate::common::record::Record;
 use crate::config::{SnapshotRequest, SourceConnector};
 use crate::observability::Telemetry;
 use crate::offset::{Ending, OffsetStore};
-use crate::producer::Producer;
+use crate::producer::{Producer, TopicProbe};
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamCallReceiver, StreamRequest};
 use crate::records::{record_shape, route_table};
 use crate::source::incremental::{Answer, ChunkReader};
@@ -81,8 +82,9 @@ use remedies::Remedies;
 use status::ReportSchedule;
 pub(super) use stored_tables::{
     StreamStart, adopt_tables, adopt_types, automatic_tables, detached_partitions,
-    follow_publication, forget_tables, mark_streamed_causes, stored_listing, stored_topics, upgrade_listing,
+    follow_publication, forget_tables, list_tables, mark_streamed_causes, stored_listing, stored_topics, upgrade_listing,
 };
+use topics::TableTopics;
 use waits::Waits;
 
 /// How many client requests may wait for the tables to be listed from the catalog.
@@ -96,6 +98,7 @@ pub(super) enum SnapshotInput {
     Call(StreamCall),
     CatalogChange,
     Statistics(StatisticsWait),
+    TopicsChanged,
     Timer,
     ReportDue,
     /// The next batch of tombstones for a table's former keys. An empty batch means that no more follow.
@@ -142,6 +145,7 @@ pub(super) struct IncrementalSnapshots {
     timer: Timer,
     catalog: CatalogWatch,
     alterations: AlterationWatch,
+    topics: TableTopics,
     calls: ClientCalls,
     checkpoints: Checkpoints,
     reports: ReportSchedule,
@@ -154,6 +158,7 @@ impl IncrementalSnapshots {
         context: &Context,
         store: &Arc<OffsetStore>,
         at: Lsn,
+        probe: TopicProbe,
     ) -> Result<Option<Box<Self>>, Failure> {
         let connector = &context.connector;
         let Some(options) = &connector.change_events else {
@@ -194,6 +199,7 @@ impl IncrementalSnapshots {
                 listing_warning: LastWarning::default(),
             },
             alterations: AlterationWatch::new(context.session_factory()),
+            topics: TableTopics::new(store.topics().clone(), probe),
             calls: ClientCalls {
                 incoming,
                 waiting: Vec::new(),
@@ -231,6 +237,7 @@ impl IncrementalSnapshots {
             Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => SnapshotInput::Call(call),
             () = this.catalog.changed.notified() => SnapshotInput::CatalogChange,
             Some(wait) = this.alterations.finished() => SnapshotInput::Statistics(wait),
+            () = this.topics.changed() => SnapshotInput::TopicsChanged,
             () = this.timer.until(deadline) => SnapshotInput::Timer,
             () = this.reports.due() => SnapshotInput::ReportDue,
             batch = this.deletions.next_batch() => SnapshotInput::Tombstones(batch),
@@ -272,6 +279,7 @@ impl IncrementalSnapshots {
                 self.queue.known.statistics_wait = wait;
                 self.cycle.must_list = true;
             }
+            SnapshotInput::TopicsChanged => self.on_topics_changed(),
             SnapshotInput::ReportDue => self.report_now(),
             SnapshotInput::Timer => {
                 let now = Instant::now();
@@ -294,6 +302,7 @@ impl IncrementalSnapshots {
             self.waits.on_stored(stored);
             self.hidden_progress.on_stored(stored);
             self.on_load_stored(stored);
+            self.on_topic_marks_stored();
             if self.store.possible_losses().may_lack_existing_rows()
                 && self.queue.has_published_all(self.catalog.tables(), stored)
             {

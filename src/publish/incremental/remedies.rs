@@ -332,6 +332,7 @@ impl IncrementalSnapshots {
         MarkStatus {
             marked_tables,
             last_comparison: known.last_comparison.clone(),
+            unused_partitions: self.topics.unused_partitions(&self.connector),
         }
     }
 }

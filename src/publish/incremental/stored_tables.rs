@@ -188,7 +188,9 @@ pub(in crate::publish) fn detached_partitions(store: &OffsetStore) -> Vec<u32> {
 
 /// Lists the tables on a new session. The periodic check of the publication shares the attempt's session, and must not
 /// see the listing's older snapshot.
-pub(super) async fn list_tables(connector: &SourceConnector) -> Result<CapturedTables, Failure> {
+pub(in crate::publish) async fn list_tables(
+    connector: &SourceConnector,
+) -> Result<CapturedTables, Failure> {
     let session = Box::pin(Session::open(&connector.database, "snapshot catalog")).await?;
     captured_tables(&session, connector, route_table, record_shape).await
 }

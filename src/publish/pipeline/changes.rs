@@ -14,10 +14,10 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, TableIndex};
 use crate::postgres::Session;
-use crate::records::{Item, Op, omission_warnings};
+use crate::records::{Item, Op, omission_warnings, route_table};
 use crate::source::row::{Details, Relation, SnapshotPlace};
 use crate::source::tables::StreamedCauses;
-use crate::source::{ResolvedTable, toast_remedy};
+use crate::source::{ResolvedTable, is_change_table, toast_remedy};
 
 enum RowOutcome {
     Dropped,
@@ -115,6 +115,14 @@ impl Pipeline {
                 self.hold(item, parts, origin);
                 if let Some(held) = &mut self.held {
                     held.ops = ops;
+                    if let Item::Change(change) = item {
+                        let name = (
+                            change.relation.schema.clone(),
+                            change.relation.table.clone(),
+                        );
+                        held.is_of_table =
+                            is_change_table(self.record_builder.connector(), route_table, &name);
+                    }
                 }
                 return Ok(true);
             }

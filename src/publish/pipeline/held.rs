@@ -10,6 +10,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::Letter;
+use crate::publish::partitioning::partitioner_failure;
 use crate::publish::pipeline::dead_letters::Unpublishable;
 use crate::records::{Conversion, Item, Op, Pending, Poison};
 use crate::source::row::Boundary;
@@ -34,6 +35,8 @@ pub(super) struct HeldRecord {
     parts: Vec<HeldPart>,
     /// The operations of a change event's records.
     pub(super) ops: Vec<Op>,
+    /// Whether its records go to the topic of a table with change events, and not to that of an outbox.
+    pub(super) is_of_table: bool,
     origin: Origin,
     /// `false` for transaction metadata, and for the tombstones of old keys.
     is_event: bool,
@@ -58,6 +61,7 @@ impl Pipeline {
         self.held = Some(HeldRecord {
             parts,
             ops: Vec::new(),
+            is_of_table: false,
             origin,
             is_event: true,
             letter,
@@ -76,6 +80,7 @@ impl Pipeline {
                 self.held = Some(HeldRecord {
                     parts: vec![(record, pending)],
                     ops: Vec::new(),
+                    is_of_table: false,
                     origin: Origin {
                         committed_us: Some(boundary.commit.time_us),
                         ..self.internal_origin()
@@ -96,6 +101,7 @@ impl Pipeline {
     pub(in crate::publish) fn hold_tombstones(&mut self, tombstones: Vec<Record<'static>>) {
         self.held = Some(HeldRecord {
             ops: vec![Op::Tombstone; tombstones.len()],
+            is_of_table: true,
             parts: tombstones.into_iter().map(|it| (it, None)).collect(),
             origin: Origin {
                 table: TableIndex::CHUNK,
@@ -180,6 +186,17 @@ impl Pipeline {
                 Err(failure) => Err(failure),
             };
             topics.push(topic.map_err(|failure| failure.at(origin).of_event(record.event_id()))?);
+            // The first record of each topic is held, so none precedes this.
+            let ledger = self.store.topics();
+            if held.is_of_table || ledger.key_partitions(&record.topic).is_some() {
+                if let Some(earlier) = ledger.other_partitioner(&record.topic)
+                    && record.key.is_some()
+                {
+                    let connector = self.record_builder.connector();
+                    return Err(partitioner_failure(connector, &[&*record.topic], earlier));
+                }
+                sender.producer.follow_ledger(&record.topic, ledger);
+            }
         }
         Ok(topics)
     }

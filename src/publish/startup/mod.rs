@@ -24,6 +24,7 @@ use super::context::{Context, Learned};
 use super::incremental::{adopt_types, stored_listing, stored_topics};
 use super::key_refusals::JudgedTables;
 use super::observers::EventObserver;
+use super::partitioning::verify_partitioner;
 use super::pipeline::Pipeline;
 use super::stream::RunningStream;
 use super::tasks::AttemptTasks;
@@ -40,7 +41,7 @@ use crate::records::route_table;
 use crate::source::tables::Review;
 use crate::source::{Catalog, CatalogListing, Foreign, Replication, SetupLock, unmatched_entries};
 use crate::start::slot_owner::OwnerWarning;
-use crate::start::{Plan, StartupFacts, slot_without_offset};
+use crate::start::{Plan, StartupFacts, known_in, slot_without_offset};
 use crate::verify::outbox::horizon::HorizonSampler;
 use claim::Claim;
 use wait::{Opened, combine_failures};
@@ -132,6 +133,15 @@ impl Prepared {
         let connector = Arc::new(look_up_names(context, learned, catalog).await?);
         let earlier = stored_listing(&opened.store);
         let review = Box::pin(Review::read(catalog, &connector, route_table, &earlier)).await?;
+        if connector.change_events.is_some() {
+            let known = known_in(&facts);
+            Box::pin(verify_partitioner(
+                &connector,
+                opened.store.topics(),
+                &known,
+            ))
+            .await?;
+        }
         let mut judged = Box::pin(JudgedTables::read(catalog, &connector)).await?;
         let refusals = std::mem::take(&mut judged.refusals);
         // After a reconnect, events keep flowing up to the first wrong record.

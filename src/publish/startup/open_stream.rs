@@ -96,10 +96,11 @@ pub(super) async fn open<'c>(
         .pipeline
         .stream_from(at, from.partial, reader.unfinished());
     let ends = ready.pipeline.sender.producer.end_offsets();
+    let probe = ready.pipeline.sender.producer.topic_probe();
     Ok(Started::Streaming(Box::new(RunningStream {
         context,
         reader,
-        snapshots: IncrementalSnapshots::start(context, &ready.store, at.lsn())?,
+        snapshots: IncrementalSnapshots::start(context, &ready.store, at.lsn(), probe)?,
         observers: ObserverTasks::start(context, ready.sampler, &ready.session, &ready.store, ends),
         pipeline: ready.pipeline,
         session: ready.session,

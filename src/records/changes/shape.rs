@@ -31,10 +31,12 @@ pub(crate) fn record_shape(
         rules,
         table: &table,
     });
+    let (destination, keys_by_partitioner) = published
+        .map(|table| table.destination())
+        .unwrap_or_default();
     RecordShape {
-        destination: published
-            .map(|table| table.destination())
-            .unwrap_or_default(),
+        destination,
+        keys_by_partitioner,
         value: table.columns.iter().map(|it| it.index).collect(),
         key: table.key.iter().map(|it| it.index).collect(),
         key_schemas: table.key.iter().map(|it| it.schema.json(false)).collect(),

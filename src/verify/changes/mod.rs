@@ -64,10 +64,10 @@ use units::{ConnectorTables, LeftBehind};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::config::{SourceConnector, Worker};
-use crate::kafka::{Offsets, TopicReader};
+use crate::kafka::{Offsets, TopicLedger, TopicReader};
 pub(crate) use crate::observability::ComparisonVerdict as Verdict;
 use crate::observability::MarkedTable;
-use crate::offset::{ExistingRowsLoss, SnapshotState};
+use crate::offset::{ExistingRowsLoss, Offset, SnapshotState};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{captured_tables, outdated_topics};
@@ -84,6 +84,8 @@ pub(crate) struct Comparison<'w> {
     /// For one server.
     connector: SourceConnector,
     reader: Arc<TopicReader>,
+    /// Over how many partitions the connector hashes the keys of each topic.
+    topics: TopicLedger,
     registry_access: RegistryAccess,
     /// The running connector has the same table lists, as far as its offset shows.
     pub(crate) has_same_tables: bool,
@@ -118,6 +120,12 @@ impl<'w> Comparison<'w> {
             worker,
             connector,
             reader: Arc::new(reader),
+            topics: facts
+                .lineage
+                .offset
+                .as_deref()
+                .map(Offset::topics)
+                .unwrap_or_default(),
             registry_access: RegistryAccess::ReadOnly,
             has_same_tables,
             has_same_rules,

@@ -58,7 +58,7 @@ pub(super) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Completes the `report`'s repair, which has the keys of the rows. The topic has `partitions`.
+    /// Completes the `report`'s repair, which has the keys of the rows. The topic's keys use `partitions`.
     pub(super) async fn plan(
         &self,
         table: &ComparedTable<'_>,

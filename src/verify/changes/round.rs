@@ -19,7 +19,7 @@ use super::units::{Merged, Unit};
 use super::{Comparison, waits};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::kafka::{KeyPartitioner, Offsets, ScannedPartition};
+use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
 use crate::source::ReplicationSlot;
@@ -64,11 +64,6 @@ impl<'a, 'c> Round<'a, 'c> {
             names: tables.iter().map(|it| it.topic.clone()).collect(),
             formats: formats.collect(),
             key_shapes: tables.iter().map(|it| Arc::clone(&it.key_shapes)).collect(),
-            partition_counts: tables
-                .iter()
-                .map(|table| partition_count(&ends, &table.topic))
-                .collect(),
-            partitioner: KeyPartitioner::of(&comparison.connector.delivery.producer),
             ends,
             converters: comparison.connector.routing.converters.clone(),
             hashes: Default::default(),
@@ -250,8 +245,14 @@ impl<'a, 'c> Round<'a, 'c> {
                     connector: &self.comparison.connector,
                     hashes: &self.topics.hashes,
                 };
+                let stored = self
+                    .comparison
+                    .topics
+                    .key_partitions(&self.tables[number].topic);
+                let partitions =
+                    stored.map_or(starts.len(), |count| starts.len().min(count as usize));
                 planner
-                    .plan(&self.tables[number], starts.len(), orphans, report)
+                    .plan(&self.tables[number], partitions, orphans, report)
                     .await?;
             }
             if self.tables[number].may_lack_rows {
@@ -296,11 +297,6 @@ impl<'a, 'c> Round<'a, 'c> {
         });
         Ok(reading.await?.map(|_| report))
     }
-}
-
-fn partition_count(ends: &Offsets, topic: &str) -> u32 {
-    let partitions = (topic.to_owned(), 0)..=(topic.to_owned(), i32::MAX);
-    ends.range(partitions).count() as u32
 }
 
 /// Compaction may have removed a tombstone during the scan, and then also the record before it. So each of the

@@ -19,7 +19,7 @@ use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
 use crate::config::Converters;
-use crate::kafka::{KeyPartitioner, Offsets, ScanStart, ScannedPartition, TopicReader};
+use crate::kafka::{Offsets, ScanStart, ScannedPartition, TopicReader};
 
 /// How often new records are read. Compaction may remove a tombstone within seconds.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,9 +35,6 @@ pub(super) struct Topics {
     pub(super) formats: FastMap<String, (u32, Arc<Format>)>,
     /// By the number of their table; none unless its key has changed.
     pub(super) key_shapes: Vec<Arc<[KeyShape]>>,
-    /// By the number of their table.
-    pub(super) partition_counts: Vec<u32>,
-    pub(super) partitioner: KeyPartitioner,
     /// The end offsets before the first row was read.
     pub(super) ends: Offsets,
     pub(super) converters: Converters,
@@ -127,7 +124,7 @@ impl Topics {
         let has_present_shape = shapes
             .iter()
             .any(|shape| shape.admits(key.bytes, key.decoded));
-        if has_present_shape && self.is_in_its_partition(entry, key.bytes) {
+        if has_present_shape {
             return;
         }
         let (partition, _) = entry.position;
@@ -136,16 +133,6 @@ impl Topics {
         if entry.kind != Kind::Deleted && shapes.iter().all(|it| it.has_other_owner(key.decoded)) {
             entry.kind = Kind::Unusable;
         }
-    }
-
-    /// Whether the connector's next record with this `key` would replace `entry`. After a change of the partitioner, a
-    /// key in another partition is old too.
-    fn is_in_its_partition(&self, entry: &Entry<'_>, key: &[u8]) -> bool {
-        let (partition, _) = entry.position;
-        let count = self.partition_counts[entry.table as usize];
-        self.partitioner
-            .partition(key, count)
-            .is_none_or(|chosen| chosen == partition.unsigned_abs())
     }
 
     /// Records without a key, such as truncates, are left out.

@@ -13,6 +13,7 @@ pub(super) mod marks;
 mod note;
 mod notes;
 mod outage;
+mod partitions;
 #[cfg(test)]
 mod recorded_tests;
 mod shared;
@@ -119,12 +120,18 @@ pub(crate) struct ConnectorVerdict {
     pub(crate) verification: Option<Verification>,
     /// The connector's problems, the most severe first.
     pub(crate) problems: Vec<ProblemNote>,
+    /// What is worth knowing about the connector, and is no problem.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<ProblemNote>,
 }
 
 impl ConnectorVerdict {
-    /// Returns the problems to show with the connector: those that no other note covers.
+    /// Returns the problems to show with the connector: those that no other note covers. Its `notes` follow.
     pub(crate) fn own_notes(&self) -> impl Iterator<Item = &ProblemNote> {
-        self.problems.iter().filter(|note| !note.is_covered)
+        self.problems
+            .iter()
+            .filter(|note| !note.is_covered)
+            .chain(&self.notes)
     }
 
     pub(super) fn new(seen: &ObservedConnector) -> Self {
@@ -161,6 +168,14 @@ impl ConnectorVerdict {
                 .and_then(Verification::of)
                 .map(|verification| verification.for_connector(&seen.files)),
             problems,
+            notes: seen
+                .figures
+                .iter()
+                .filter_map(|figures| {
+                    partitions::note(&figures.change_events.marks.unused_partitions)
+                })
+                .map(|note| ProblemNote::from(note).with_restart(seen, false))
+                .collect(),
         }
     }
 }

@@ -134,7 +134,8 @@ fn a_commit_is_small_and_a_restart_knows_the_tables() {
         );
         assert!(offsets.len() >= 5);
         assert!(offsets.iter().all(|it| it.value_text().len() < 1_000));
-        assert!((1..=3).contains(&tables.len()), "{}", tables.len());
+        // One of them adds the id of the topic.
+        assert!((1..=4).contains(&tables.len()), "{}", tables.len());
 
         let _walpost = large.start_and_expect_lost_rule();
         large.deliver(6);

@@ -14,7 +14,7 @@ const OLD_KEYS: &str = "walpost cannot delete the records with its old keys, so 
 const MISSED_DELETES: &str = "its topic may lack deletes, which walpost cannot repair for this table, so \
     consumers may keep deleted rows";
 const SCATTERED: &str = "some keys have records in several partitions or under several key schemas, as after a \
-    topic gains partitions. Consumers read those in any order, so they may keep a deleted row, or an older \
+    move of the keys. Consumers read those in any order, so they may keep a deleted row, or an older \
     version of a row. No repair can remove those records";
 
 /// The tables that need new topics.

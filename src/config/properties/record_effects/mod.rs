@@ -97,6 +97,7 @@ static ROWS: &[Row] = &[
     row(&FRAMEWORK, EVERYTHING, Outcome, &["transforms", "predicates"]),
     row(&FRAMEWORK, &[Changes], Unhashed, &["errors.tolerance"]),
     row(&WORKER, &[Key], Outcome, &["key.converter"]),
+    row(&OWN, &[Partition], Unhashed, &["partitioning.confirmed"]),
     row(&TOPIC_GROUP, &[Partition], Unhashed, &["partitions"]),
     row(&LIBRDKAFKA, &[Partition], Outcome, &["partitioner"]),
 

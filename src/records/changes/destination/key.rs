@@ -6,7 +6,6 @@ use crate::config::{
     JsonConverter, LogicalTable, RegistryApi, SchemaSelection, SubjectStrategy, Transform,
     TransformKind, ValueOptions,
 };
-use crate::kafka::KeyPartitioner;
 use crate::records::columns::BoundColumn;
 use crate::records::transform::ChainStep;
 use crate::records::types::{self, Codec, Measure};
@@ -14,7 +13,7 @@ use crate::records::{names, topic};
 
 const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
 
-/// The texts to hash. Empty if the records have no key, because no record then replaces another one.
+/// The texts to hash, besides the partitioner. Empty if the records have no key, because no record then replaces another one.
 pub(super) fn texts(table: &PublishedTable<'_>, steps: &[ChainStep<'_>]) -> Vec<String> {
     let mut key = KeyRecipe::new(table);
     for (at, step) in steps.iter().enumerate() {
@@ -191,9 +190,6 @@ impl<'a> KeyRecipe<'a> {
             self.texts.push(format!("schema={name}"));
         }
         self.add_converter(&source.connector.routing.converters.key);
-        let partitioner = KeyPartitioner::of(&source.connector.delivery.producer);
-        self.texts
-            .push(format!("partitioner={}", partitioner.name()));
         self.texts
     }
 

@@ -14,6 +14,7 @@ use crate::config::{
     ChangeTransform, DeleteHandling, DestinationSettings, Effect, Predicate, PredicateTest,
     SourceConnector, Transform, TransformKind,
 };
+use crate::kafka::KeyPartitioner;
 use crate::records::columns::Table;
 use crate::records::transform::{self, ChainStep};
 use crate::source::ColumnRule;
@@ -31,19 +32,34 @@ pub(super) struct PublishedTable<'a> {
 }
 
 impl PublishedTable<'_> {
-    pub(super) fn destination(&self) -> Destination {
+    /// Also returns the key's hash under each of [`KeyPartitioner::ALL`], unless the records have no key.
+    pub(super) fn destination(&self) -> (Destination, Vec<u32>) {
         let chain = &self.connector.routing.transforms;
         let steps = transform::possible_steps(chain, self.table.topic.clone());
         let drops = self.drop_texts(&steps);
-        Destination {
+        let key = key::texts(self, &steps).join("\0");
+        let mut keys = Vec::new();
+        if !key.is_empty() {
+            for partitioner in KeyPartitioner::ALL {
+                keys.push(fnv1a(
+                    format!("{key}\0partitioner={}", partitioner.name()).as_bytes(),
+                ));
+            }
+        }
+        let configured = KeyPartitioner::of(&self.connector.delivery.producer);
+        let destination = Destination {
             topic: fnv1a(self.topic_texts(&steps).join("\0").as_bytes()),
-            key: fnv1a(key::texts(self, &steps).join("\0").as_bytes()),
+            key: keys
+                .get(configured as usize)
+                .copied()
+                .unwrap_or_else(|| fnv1a(b"")),
             drops: if drops.is_empty() {
                 0
             } else {
                 fnv1a(drops.join("\0").as_bytes())
             },
-        }
+        };
+        (destination, keys)
     }
 
     /// The topic of the records that pass `chain`, unless it depends on the record. A filter changes no topic.

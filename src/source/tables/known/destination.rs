@@ -128,6 +128,19 @@ impl KnownTables {
             .collect()
     }
 
+    /// The index of the partitioner that `table` had at the last listing, if only that has changed for its keys.
+    pub(crate) fn earlier_partitioner(&self, table: &CapturedTable) -> Option<usize> {
+        let shape = &table.definition.shape;
+        let earlier = self.destination(table.origin.oid)?.current;
+        if earlier.topic != shape.destination.topic || earlier.key == shape.destination.key {
+            return None;
+        }
+        shape
+            .keys_by_partitioner
+            .iter()
+            .position(|key| *key == earlier.key)
+    }
+
     /// Stores that a filter drops every change of `table`. Its topic and key stay those of its last records.
     pub(crate) fn record_drops(&mut self, table: &CapturedTable) {
         let drops = table.definition.shape.destination.drops;
@@ -155,6 +168,16 @@ impl KnownTables {
         let mut redirection = Redirection::NONE;
         if let Some(earlier) = earlier.filter(|earlier| earlier.name == stored.name) {
             let next = std::mem::replace(&mut stored, earlier.clone()).current;
+            // The start has accepted another partitioner, which changes no key's bytes.
+            if table
+                .definition
+                .shape
+                .keys_by_partitioner
+                .contains(&stored.current.key)
+                && stored.current.topic == next.topic
+            {
+                stored.current.key = next.key;
+            }
             redirection = stored.redirect(next, self.has_mark(oid, MarkKind::OldKeys));
         }
         self.entry(oid)

@@ -47,6 +47,8 @@ pub(crate) struct RecordShape {
     /// A NULL in one of the columns is published as its default.
     pub(crate) replaces_null: bool,
     pub(crate) destination: Destination,
+    /// What [`Destination::key`] would be under each partitioner. Empty if the records have no key.
+    pub(crate) keys_by_partitioner: Vec<u32>,
 }
 
 /// Hashes of the settings that decide which earlier record a table's change event replaces, after all transforms.

@@ -194,6 +194,8 @@ fn a_delete_that_would_miss_its_record_is_refused() {
         );
     }
     site.scene.kafka.grow_topic(&site.topic("orders"), 2);
+    let confirmed = format!("{}:2", site.topic("orders"));
+    site.connector = site.connector.set("partitioning.confirmed", &confirmed);
     site.restart();
     site.deliver("update orders set note = 'moved' where id <= 10");
     site.hide("delete from orders where id > 10; update folded set id = 'b'");

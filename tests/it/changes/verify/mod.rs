@@ -15,6 +15,7 @@ mod partitions;
 mod procedure;
 mod scheduled;
 mod settings;
+mod topics;
 
 use serde_json::Value;
 

@@ -17,7 +17,7 @@ use crate::support::{Connector, Walpost, consumer};
 const KAFKA: &str = "org.apache.kafka.connect.transforms";
 
 /// A connector that has published the rows 1 to 9 of `item` to a topic with three partitions.
-fn site(stem: &str, configure: impl FnOnce(Connector) -> Connector) -> Site {
+pub(super) fn site(stem: &str, configure: impl FnOnce(Connector) -> Connector) -> Site {
     let mut scene = scene(stem);
     scene.sql(
         "create table item (id int primary key, tenant int not null, v text);
@@ -34,7 +34,7 @@ fn restart_with(site: &mut Site, change: impl FnOnce(Connector) -> Connector) {
     site.restart();
 }
 
-fn write(site: &mut Site) {
+pub(super) fn write(site: &mut Site) {
     site.deliver("delete from item where id <= 3; update item set v = 'new' where id <= 6");
 }
 
@@ -79,7 +79,7 @@ fn assert_steps_correct(site: &mut Site, output: &str, suffix: &str) -> Follower
 }
 
 /// The rows in the records that compaction would keep.
-fn live_rows(site: &Site, suffix: &str) -> Vec<(i32, String)> {
+pub(super) fn live_rows(site: &Site, suffix: &str) -> Vec<(i32, String)> {
     let topic = site.topic("item") + suffix;
     let mut last = BTreeMap::new();
     for record in consumer::read(&site.scene.kafka.bootstrap(), &[&topic]) {
@@ -98,11 +98,9 @@ fn live_rows(site: &Site, suffix: &str) -> Vec<(i32, String)> {
 
 #[test]
 fn the_old_keys_of_a_changed_setting_are_deleted_from_their_topic() {
-    let changes: [fn(Connector) -> Connector; 3] = [
-        extracting_key,
-        |file| file.set("key.converter.schemas.enable", "true"),
-        |file| file.set("producer.override.partitioner", "fnv1a_random"),
-    ];
+    let changes: [fn(Connector) -> Connector; 2] = [extracting_key, |file| {
+        file.set("key.converter.schemas.enable", "true")
+    }];
     for change in changes {
         let mut site = site("set_key", |file| file);
         restart_with(&mut site, change);
@@ -240,10 +238,13 @@ fn a_new_topic_gets_the_rows_of_all_tables_that_shared_the_earlier_one() {
 }
 
 #[test]
-fn a_topic_that_has_gained_partitions_is_replaced_by_a_new_one() {
+fn a_topic_whose_keys_were_moved_is_replaced_by_a_new_one() {
     let mut site = site("set_grown", |file| file);
     site.scene.kafka.grow_topic(&site.topic("item"), 5);
-    site.restart();
+    let confirmed = format!("{}:5", site.topic("item"));
+    restart_with(&mut site, |file| {
+        file.set("partitioning.confirmed", &confirmed)
+    });
     write(&mut site);
     let result = site.result(&[], "partly_verified");
     assert_eq!(result["steps"][0]["manual"], true, "{result:#}");

@@ -1,0 +1,176 @@
+//! Refuses a partitioner that would move the keys of a topic of change events, and words the ways out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::incremental::list_tables;
+use crate::common::diagnostic::Step;
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::SourceConnector;
+use crate::kafka::{Inspector, KeyPartitioner, TopicLedger, spawn_detached};
+use crate::records::{is_topic, unfiltered_change_topic};
+use crate::source::tables::{CapturedTable, KnownTables};
+
+const REGEX_ROUTER: &str = "org.apache.kafka.connect.transforms.RegexRouter";
+
+/// How many topics a message names.
+pub(super) const NAMED_TOPICS: usize = 20;
+
+/// Prepares `ledger` for the connector, and fails if a topic's keys were placed by another partitioner. Both `ledger`
+/// and `known` come from the stored offset.
+pub(super) async fn verify_partitioner(
+    connector: &SourceConnector,
+    ledger: &TopicLedger,
+    known: &KnownTables,
+) -> Result<(), Failure> {
+    let Some(options) = &connector.change_events else {
+        return Ok(());
+    };
+    let configured = KeyPartitioner::of(&connector.delivery.producer);
+    ledger.configure(configured, &options.confirmed_partitioning);
+    let recorded = ledger.names();
+    let mut suspects = recorded.clone();
+    suspects.retain(|topic| ledger.other_partitioner(topic).is_some());
+    let mut written = BTreeSet::new();
+    let mut unrecorded = BTreeMap::new();
+    // An offset of 0.9.0 or earlier has the partitioner only in the hashes of its tables.
+    if !suspects.is_empty() || (recorded.is_empty() && known.is_listed()) {
+        for table in &list_tables(connector).await?.tables {
+            if !has_key(table) {
+                continue;
+            }
+            let Some(topic) = topic_of(connector, table) else {
+                continue;
+            };
+            if !recorded.contains(&topic)
+                && let Some(earlier) = known.earlier_partitioner(table)
+            {
+                unrecorded.insert(topic.clone(), KeyPartitioner::ALL[earlier]);
+            }
+            written.insert(topic);
+        }
+    }
+    suspects.extend(unrecorded.keys().cloned());
+    let has_suspects = !suspects.is_empty();
+    // The producer may create a deleted topic again before anything else has missed it.
+    suspects.extend(ledger.names_without_id());
+    if let Err(failure) = look_up(connector, ledger, suspects).await
+        && has_suspects
+    {
+        return Err(failure);
+    }
+    for (topic, earlier) in unrecorded {
+        ledger.set_earlier_partitioner(&topic, earlier);
+    }
+    written.retain(|topic| ledger.other_partitioner(topic).is_some());
+    let topics: Vec<&str> = written.iter().map(String::as_str).collect();
+    match topics
+        .first()
+        .and_then(|topic| ledger.other_partitioner(topic))
+    {
+        Some(earlier) => Err(partitioner_failure(connector, &topics, earlier)),
+        None => Ok(()),
+    }
+}
+
+async fn look_up(
+    connector: &SourceConnector,
+    ledger: &TopicLedger,
+    topics: BTreeSet<String>,
+) -> Result<(), Failure> {
+    const ATTEMPT: &str = "describe the topics of the tables";
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let inspector = Inspector::open(&connector.delivery.producer)?;
+    let lookup = spawn_detached(move || {
+        let names: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
+        inspector.describe_topics(&names, false)
+    });
+    let described = lookup
+        .await
+        .map_err(|_| Failure::retriable(ATTEMPT))?
+        .map_err(|error| error.failure(ATTEMPT))?;
+    ledger.observe_all(&described);
+    Ok(())
+}
+
+/// The topic of the table's change events, unless it has none or that depends on the row.
+pub(super) fn topic_of(connector: &SourceConnector, table: &CapturedTable) -> Option<String> {
+    if !table.has_change_events {
+        return None;
+    }
+    unfiltered_change_topic(connector, &table.name.0, &table.name.1).filter(|topic| is_topic(topic))
+}
+
+/// Whether the table's records have a key after all transforms, so that the partitioner matters.
+pub(super) fn has_key(table: &CapturedTable) -> bool {
+    !table.definition.shape.keys_by_partitioner.is_empty()
+}
+
+/// The error for `topics` whose keys were placed by the `earlier` partitioner.
+pub(super) fn partitioner_failure(
+    connector: &SourceConnector,
+    topics: &[&str],
+    earlier: KeyPartitioner,
+) -> Failure {
+    let configured = KeyPartitioner::of(&connector.delivery.producer).name();
+    let mut named = topics[..topics.len().min(NAMED_TOPICS)].join(", ");
+    if topics.len() > NAMED_TOPICS {
+        named += &format!(" and {} more", topics.len() - NAMED_TOPICS);
+    }
+    Failure::config(format!(
+        "the partitioner has changed from {} to {configured}, which would move the keys in {named} to other partitions",
+        earlier.name()
+    ))
+    .detail(format!(
+        "Consumers could then keep a deleted row, or an older version of a row. To go on as before, set \
+         producer.override.partitioner={}. To move the keys anyway, let all consumers catch up, and add {configured} \
+         to partitioning.confirmed; a consumer that reads the earlier records may then end with wrong rows. Otherwise \
+         use new topics, which get a snapshot if snapshot.mode asks for one.",
+        earlier.name()
+    ))
+    .steps(new_topic_settings(connector, topics))
+    .coded(LogCode::PartitioningChanged)
+}
+
+/// The settings of a last transform that appends `.v2` to the names of the `topics`.
+pub(crate) fn new_topic_settings(connector: &SourceConnector, topics: &[&str]) -> Vec<Step> {
+    let mut aliases: Vec<String> = connector
+        .routing
+        .transforms
+        .iter()
+        .map(|transform| transform.alias.clone())
+        .collect();
+    let mut number = 2;
+    while aliases.contains(&format!("topic{number}")) {
+        number += 1;
+    }
+    let alias = format!("topic{number}");
+    aliases.push(alias.clone());
+    // A backslash would need another spelling in each file format.
+    let topics: Vec<String> = topics
+        .iter()
+        .map(|topic| topic.replace('.', "[.]"))
+        .collect();
+    let mut steps = vec![
+        Step::setting(
+            "To publish to a new topic whose name ends in .v2, set",
+            "transforms",
+            &aliases.join(","),
+        )
+        .manual(),
+    ];
+    for (option, value) in [
+        ("type", REGEX_ROUTER),
+        ("regex", &format!("^({})$", topics.join("|"))),
+        ("replacement", "$1.v2"),
+    ] {
+        steps.push(Step::setting(
+            "",
+            &format!("transforms.{alias}.{option}"),
+            value,
+        ));
+    }
+    steps
+}
