@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::incremental::list_tables;
-use crate::common::diagnostic::Step;
+use super::new_topic_settings;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::SourceConnector;
 use crate::kafka::{Inspector, KeyPartitioner, TopicLedger, spawn_detached};
 use crate::records::{is_topic, unfiltered_change_topic};
 use crate::source::tables::{CapturedTable, KnownTables};
-
-const REGEX_ROUTER: &str = "org.apache.kafka.connect.transforms.RegexRouter";
 
 /// How many topics a message names.
 pub(super) const NAMED_TOPICS: usize = 20;
@@ -130,47 +128,6 @@ pub(super) fn partitioner_failure(
          use new topics, which get a snapshot if snapshot.mode asks for one.",
         earlier.name()
     ))
-    .steps(new_topic_settings(connector, topics))
+    .steps(new_topic_settings(connector, topics.iter().copied()))
     .coded(LogCode::PartitioningChanged)
-}
-
-/// The settings of a last transform that appends `.v2` to the names of the `topics`.
-pub(crate) fn new_topic_settings(connector: &SourceConnector, topics: &[&str]) -> Vec<Step> {
-    let mut aliases: Vec<String> = connector
-        .routing
-        .transforms
-        .iter()
-        .map(|transform| transform.alias.clone())
-        .collect();
-    let mut number = 2;
-    while aliases.contains(&format!("topic{number}")) {
-        number += 1;
-    }
-    let alias = format!("topic{number}");
-    aliases.push(alias.clone());
-    // A backslash would need another spelling in each file format.
-    let topics: Vec<String> = topics
-        .iter()
-        .map(|topic| topic.replace('.', "[.]"))
-        .collect();
-    let mut steps = vec![
-        Step::setting(
-            "To publish to a new topic whose name ends in .v2, set",
-            "transforms",
-            &aliases.join(","),
-        )
-        .manual(),
-    ];
-    for (option, value) in [
-        ("type", REGEX_ROUTER),
-        ("regex", &format!("^({})$", topics.join("|"))),
-        ("replacement", "$1.v2"),
-    ] {
-        steps.push(Step::setting(
-            "",
-            &format!("transforms.{alias}.{option}"),
-            value,
-        ));
-    }
-    steps
 }

@@ -15,7 +15,8 @@ use crate::config::{ChangeTransform, SourceConnector, TransformKind, table_expre
 use crate::kafka::TopicLedger;
 use crate::observability::{UnusedPartitions, UnusedPartitionsStatus};
 use crate::producer::TopicProbe;
-use crate::publish::partitioning::{NAMED_TOPICS, has_key, new_topic_settings, topic_of};
+use crate::publish::new_topic_settings;
+use crate::publish::partitioning::{NAMED_TOPICS, has_key, topic_of};
 use crate::publish::timer::Timer;
 use crate::source::tables::{CapturedTable, CapturedTables, snapshot_exclusion};
 
@@ -119,12 +120,11 @@ impl TableTopics {
         if topics.is_empty() {
             return UnusedPartitionsStatus::default();
         }
-        let named: Vec<&str> = topics
+        let named = topics
             .iter()
             .take(NAMED_TOPICS)
-            .map(|unused| unused.topic.as_str())
-            .collect();
-        let steps = new_topic_settings(connector, &named);
+            .map(|unused| unused.topic.as_str());
+        let steps = new_topic_settings(connector, named);
         UnusedPartitionsStatus { topics, steps }
     }
 }
