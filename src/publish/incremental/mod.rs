@@ -82,7 +82,8 @@ use remedies::Remedies;
 use status::ReportSchedule;
 pub(super) use stored_tables::{
     StreamStart, adopt_tables, adopt_types, automatic_tables, detached_partitions,
-    follow_publication, forget_tables, list_tables, mark_streamed_causes, stored_listing, stored_topics, upgrade_listing,
+    follow_publication, forget_tables, list_tables, mark_streamed_causes, stored_listing,
+    stored_topics, upgrade_listing,
 };
 use topics::TableTopics;
 use waits::Waits;

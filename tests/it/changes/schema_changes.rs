@@ -202,9 +202,9 @@ fn check_refuses_a_deferrable_key_and_warns_of_generated_columns_and_partitions(
         .expect(2)
         .says(&["the key of public.ranks is deferrable"]);
     let connector = connector.set("message.key.columns", "public.ranks:code");
-    check(&scene, &connector).expect(0).warns(&[
-        "on each partition: public.part)",
-    ]);
+    check(&scene, &connector)
+        .expect(0)
+        .warns(&["on each partition: public.part)"]);
     check(&scene, &connector).says(&["public.sums (twice) lack those generated columns"]);
     scene.sql("alter table part replica identity full");
     let connector = connector
