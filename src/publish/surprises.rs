@@ -156,6 +156,8 @@ enum Surprise {
     Toast(UnchangedToast),
     /// The table has rows, but no value is stored out of line.
     FutureToast(UnchangedToast),
+    /// Omitted values are read from a table whose rows the role may not see.
+    UnreadableToast,
 }
 
 /// Each with the columns that cause it.
@@ -182,8 +184,15 @@ fn surprises<'c>(
     // An empty table shows nothing about its values.
     let is_likely = files().any(|it| it.1.toast_bytes > 0) || files().all(|it| it.1.bytes == 0);
     let mut omitted = BTreeMap::<Surprise, Vec<&str>>::new();
+    let is_unreadable = (!table.may_select || table.has_hidden_rows())
+        && files().any(|(_, files)| files.toast_bytes > 0);
     for (name, effect) in columns.unchanged.iter().filter(|it| is_omitted(&it.0)) {
-        let surprise = if is_likely {
+        let surprise = if connector.reads_omitted_values() {
+            if !is_unreadable {
+                break;
+            }
+            Surprise::UnreadableToast
+        } else if is_likely {
             Surprise::Toast(*effect)
         } else {
             Surprise::FutureToast(*effect)
@@ -236,7 +245,8 @@ impl Surprise {
                  unavailable.value.placeholder instead of it in {tables}"
             ))
             .detail(format!(
-                "Compaction then discards the real value. Let consumers keep the previous value{or_full}"
+                "Compaction then discards the real value. Remove that property, so that walpost reads the \
+                 value from the table{or_full}"
             )),
             Self::Toast(UnchangedToast::Null) => Diagnostic::new(format!(
                 "an update that leaves a TOAST value (above about 2 kB) unchanged has null instead of it in \
@@ -253,6 +263,11 @@ impl Surprise {
                 "Nothing can stand for that type in a NOT NULL column. Name the columns in \
                  column.exclude.list{or_full}"
             )),
+            Self::UnreadableToast => Diagnostic::new(format!(
+                "the role may not be able to read every row of {tables}, so an update that leaves a TOAST \
+                 value (above about 2 kB) unchanged would stop the connector"
+            ))
+            .detail("Grant it SELECT on those tables, and BYPASSRLS if they have row-level security."),
             Self::FutureToast(effect) => {
                 let effect = match effect {
                     UnchangedToast::Placeholder => {

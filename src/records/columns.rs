@@ -51,6 +51,8 @@ pub(super) struct BoundColumn {
     is_not_null: bool,
     /// It is read for the key of change events, which must tell all rows apart.
     is_record_key: bool,
+    /// Omitted values are read from the table, so a row lacks one only if a later record replaces it.
+    pub(super) is_completed: bool,
 }
 
 /// `column.mask.*` and `column.truncate.*`.
@@ -269,6 +271,7 @@ impl Candidate<'_> {
             type_name: types::root(pg_type).name.clone(),
             mapping,
             is_not_null: self.facts.not_null,
+            is_completed: connector.reads_omitted_values(),
             is_record_key,
         })
     }
@@ -445,11 +448,18 @@ impl BoundColumn {
         if !self.lacks_placeholder(row) {
             return self.read(row);
         }
+        if self.is_completed {
+            return Ok(if self.schema.optional {
+                Value::Null
+            } else {
+                self.codec.fallback(&self.schema)
+            });
+        }
         if !self.schema.optional {
             let reason = format!(
                 "the update omits an unchanged TOAST value, type {} has no placeholder, and the column is \
-                 NOT NULL; pass this update by dropping NOT NULL for a while, which publishes null, or \
-                 with column.exclude.list; for later updates, see \
+                 NOT NULL; pass this update by removing unavailable.value.placeholder, which reads the value \
+                 from the table, by dropping NOT NULL for a while, which publishes null, or with column.exclude.list; for later updates, see \
                  docs/change-events-records.md#unchanged-toast-values",
                 self.type_name
             );

@@ -147,6 +147,8 @@ pub(crate) struct Details<'a> {
     pub(crate) snapshot: Option<SnapshotRow>,
     /// For looking up a [`Relation`]; `None` in a snapshot.
     pub(crate) stream: Option<&'a StreamFacts>,
+    /// The update omits a value that could not be read, and no later change need bring it.
+    pub(crate) has_unread_value: bool,
 }
 
 /// A replication origin, and the commit's LSN there.

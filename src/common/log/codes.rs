@@ -272,7 +272,7 @@ log_codes! {
     OutboxRowUpdated = "outbox_row_updated", "outbox-reference.md#rows-that-are-not-published";
     /// A value is published as null, or a timestamp is replaced.
     ValueReplaced = "value_replaced", "known-limits.md#by-effect";
-    /// Updates omit unchanged TOAST values whose type has no placeholder.
+    /// An update omits an unchanged TOAST value that cannot be read from the table, or whose type has no placeholder.
     ToastValueOmitted = "toast_value_omitted", "change-events-records.md#unchanged-toast-values";
     /// JSON expansion has dropped or altered a value.
     JsonExpansionLossy = "json_expansion_lossy", "routing.md#json-expansion";

@@ -49,6 +49,8 @@ pub(crate) struct ChangeEvents {
     pub(crate) tombstones: bool,
     /// `skip.messages.without.change`.
     pub(crate) skips_unchanged: bool,
+    /// Whether `unavailable.value.placeholder` is set. Otherwise omitted values are read from the table.
+    pub(crate) is_placeholder_set: bool,
     pub(crate) migration_strategy: MigrationStrategy,
     /// `migration.snapshot.max.rows`.
     pub(crate) migration_max_rows: u64,
@@ -97,6 +99,7 @@ impl ChangeEvents {
                 .is_some_and(|size| !size.trim().is_empty()),
             tombstones: view.flag("tombstones.on.delete"),
             skips_unchanged: view.flag("skip.messages.without.change"),
+            is_placeholder_set: view.configured("unavailable.value.placeholder").is_some(),
             migration_strategy: match own.choice("migration.strategy") {
                 "snapshot" => MigrationStrategy::Snapshot,
                 "log" => MigrationStrategy::Log,

@@ -135,6 +135,13 @@ impl SourceConnector {
         signals.is_some_and(|it| it.hides(schema, table))
     }
 
+    /// Whether change events get a value that an update omits from the table.
+    pub(crate) fn reads_omitted_values(&self) -> bool {
+        self.change_events
+            .as_ref()
+            .is_some_and(|options| !options.is_placeholder_set)
+    }
+
     /// The same connector, with tables that were renamed since the file was written.
     #[must_use]
     pub(crate) fn following(&self, renamed: Vec<Renamed>) -> Self {

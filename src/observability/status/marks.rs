@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::diagnostic::Step;
+
 /// Why a table is marked as possibly differing from its topic. Offsets store the discriminants, so
 /// they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

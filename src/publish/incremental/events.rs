@@ -142,9 +142,7 @@ impl IncrementalSnapshots {
                 snapshots: self,
             };
             let outcome = pipeline.read(&mut events, session, to_commit).await;
-            if self.queue.known.add_streamed_causes(pipeline.take_causes()) {
-                self.store_marks();
-            }
+            self.record_causes(pipeline.take_causes());
             // Also after a failure, which is followed by a last offset.
             self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
             return outcome;

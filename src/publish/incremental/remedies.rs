@@ -18,12 +18,12 @@ use super::IncrementalSnapshots;
 use super::findings::log_finding;
 use super::jobs::Job;
 use crate::config::{MigrationStrategy, SnapshotRequest, SourceConnector};
-use crate::observability::{MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
+use crate::observability::{MarkCause, MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
 use crate::publish::requests::SnapshotReceipt;
 use crate::records::record_shape;
 use crate::source::incremental::{Plan, Range, Wanted};
 use crate::source::row::Change;
-use crate::source::tables::{CapturedTable, CapturedTables, ComparisonResult, LayoutEffect};
+use crate::source::tables::{CapturedTable, CapturedTables, ComparisonResult, LayoutEffect, StreamedCauses};
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);
@@ -84,6 +84,19 @@ impl IncrementalSnapshots {
             self.remedies.list_at.get_or_insert(Instant::now() + QUIET);
         }
         if effect == LayoutEffect::Stored {
+            self.store_marks();
+        }
+    }
+
+    /// Marks the topics that the stream has outdated. A listing queues the snapshots that replace stale values.
+    pub(super) fn record_causes(&mut self, causes: StreamedCauses) {
+        if causes
+            .keys()
+            .any(|(_, cause)| cause.kind() == MarkKind::StaleValues)
+        {
+            self.remedies.list_at.get_or_insert(Instant::now() + QUIET);
+        }
+        if self.queue.known.add_streamed_causes(causes) {
             self.store_marks();
         }
     }

@@ -13,9 +13,10 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::{Now, Origin, TableIndex};
+use crate::observability::MarkCause;
 use crate::postgres::Session;
 use crate::records::{Item, Op, omission_warnings, route_table};
-use crate::source::row::{Details, Relation, SnapshotPlace};
+use crate::source::row::{Details, Event, Relation, SnapshotPlace};
 use crate::source::tables::StreamedCauses;
 use crate::source::{ResolvedTable, is_change_table, toast_remedy};
 
@@ -32,6 +33,19 @@ impl Pipeline {
     /// Returns the changes that have outdated a topic since the previous call.
     pub(in crate::publish) fn take_causes(&mut self) -> StreamedCauses {
         std::mem::take(&mut self.drop_reporter.causes)
+    }
+
+    /// Outdates the topic of an update that lacks a value. A skipped one counts too, because the offset of a part of
+    /// its transaction may have been stored without the mark.
+    pub(super) fn mark_unread_value(&mut self, event: &Event<'_>) {
+        match event {
+            Event::Skipped(event) => self.mark_unread_value(event),
+            Event::Change(change) => {
+                let cause = (change.relation.oid, MarkCause::RowsUnsent);
+                self.drop_reporter.causes.insert(cause, change.lsn);
+            }
+            _ => {}
+        }
     }
 
     /// Binds a table's new layout, and warns if its change events get another key.

@@ -229,6 +229,9 @@ impl Pipeline {
                 continue;
             }
             self.record_builder.count(&event);
+            if details.has_unread_value {
+                self.mark_unread_value(&event);
+            }
             let item = match event {
                 Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms())? => {
                     return Ok(Some(Lookup::Topic));

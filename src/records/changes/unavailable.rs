@@ -23,7 +23,10 @@ impl ToastGaps {
         if matches!(change.operation, Operation::Update { .. })
             && let Some(row) = &images.after
             && row.failure != FailureMode::Skip
-            && table.columns.iter().any(|it| it.lacks_placeholder(row))
+            && table
+                .columns
+                .iter()
+                .any(|column| !column.is_completed && column.lacks_placeholder(row))
             && self.seen.insert(change.relation.oid)
         {
             self.new.push(change.relation.oid);

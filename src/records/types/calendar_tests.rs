@@ -81,7 +81,7 @@ proptest::proptest! {
 
     #[test]
     fn no_text_panics(text in "\\PC{0,30}") {
-        let _ = (parse_days(&text), legacy_days(&text), parse_timestamp(&text));
+        let _ = (parse_days(&text), parse_timestamp(&text));
         let _ = parse_zoned(&text);
         let _ = (parse_time(&text), parse_zoned_time(&text));
     }

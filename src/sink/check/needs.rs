@@ -245,6 +245,10 @@ fn whole_rows(sink: &SinkConnector) -> Option<Need> {
             "Set REPLICA IDENTITY FULL on the source's table, repair the rows with an incremental snapshot \
              of that table, and restart the sink.",
         )
+        .detail(
+            "A walpost source needs no such identity once unavailable.value.placeholder is removed from it. It \
+             then sends the placeholder only for a row that is deleted or published again later.",
+        )
         .detail("If the statement keeps the old value or ignores that column, mention the placeholder in it.")
         .see("docs/change-events-records.md#unchanged-toast-values"),
     })

@@ -35,7 +35,7 @@ mod window;
 
 pub(crate) use connection::is_transient;
 pub(crate) use cursor::{Step, TableCursor};
-pub(crate) use partition_tree::LocatedKey;
+pub(crate) use partition_tree::{LocatedKey, reader_of, rows_through};
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};

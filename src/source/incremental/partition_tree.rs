@@ -38,7 +38,7 @@ pub(crate) struct LocatedKey {
 }
 
 /// The table through which the role reads the keys of `table`. A grant on a root does not extend to its partitions.
-pub(super) fn reader_of<'t>(table: &'t Table, relatives: &'t [Table]) -> &'t Table {
+pub(crate) fn reader_of<'t>(table: &'t Table, relatives: &'t [Table]) -> &'t Table {
     if table.may_select || table.partitioned {
         return table;
     }
@@ -53,7 +53,7 @@ pub(super) fn without_children(table: &Table) -> String {
 }
 
 /// The rows of `table` as an item of `FROM`.
-pub(super) fn rows_through(table: &Table, reader: &Table) -> String {
+pub(crate) fn rows_through(table: &Table, reader: &Table) -> String {
     let rows = without_children(reader);
     if reader.oid == table.oid {
         return rows;

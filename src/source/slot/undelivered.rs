@@ -40,6 +40,7 @@ impl UndeliveredChanges {
         changes
             .source
             .set_routing(connector.clone().into(), routing);
+        changes.source.keep_values_omitted();
         Ok(changes)
     }
 

@@ -775,7 +775,8 @@ pub(super) fn reject_row_security(
         failure = failure.detail(
             "If no restrictive policy applies, a policy that lets the role select every row is \
              enough. Streaming is not affected, so snapshot.mode=no_data needs no change, but \
-             then the existing rows are not published.",
+             then the existing rows are not published. Change events also need every row once an \
+             update omits a large value.",
         );
     }
     Err(failure

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::Source;
 use super::hold::Merging;
+use super::omitted::Completion;
 use super::parts::{ChangeParts, EventParts};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
@@ -30,7 +31,7 @@ pub(super) enum Handled {
     /// An event that precedes the message, which is then handled again.
     EventBeforeMessage(EventParts),
     Nothing,
-    /// The message stays in the buffer until the catalog query has finished.
+    /// The message stays in the buffer until a query of the catalog or of its row has finished.
     WaitingForCatalog,
     /// The message stays in the buffer until more of its transaction has arrived.
     WaitingForCommit,
@@ -49,7 +50,10 @@ impl Source {
         }
         loop {
             // Decoding a Relation message again would restart its catalog query.
-            if self.partitions.is_asking() || self.is_waiting_for_task() {
+            if self.partitions.is_asking()
+                || self.omitted.is_reading()
+                || self.is_waiting_for_task()
+            {
                 return Ok(None);
             }
             self.replay.take_if(|replay| replay.peek().is_none());
@@ -405,6 +409,7 @@ impl Source {
             }
             Described::Ours(relation) => {
                 self.describe_for_hold(&relation);
+                self.describe_for_omitted(&relation);
                 Ok(Handled::Event(EventParts::Relation(relation)))
             }
             Described::Foreign if self.foreign == Foreign::Stop => Err(Failure::config(format!(
@@ -428,6 +433,7 @@ impl Source {
         message: Range<usize>,
         new: Range<usize>,
     ) -> Result<Handled, Failure> {
+        self.note_whole_row(relation);
         match self.hold_insert(relation, start, &message)? {
             Merging::Waiting => Ok(Handled::WaitingForCommit),
             Merging::Merged => {
@@ -452,6 +458,16 @@ impl Source {
         old: Option<Range<usize>>,
         new: Range<usize>,
     ) -> Result<Handled, Failure> {
+        let completion = self.complete_update(relation, start, &message, old.as_ref(), &new)?;
+        match completion {
+            Completion::Unaffected => {}
+            Completion::Waiting => return Ok(Handled::WaitingForCatalog),
+            Completion::Completed | Completion::Unread => {
+                return self.handle_change(relation, start, message, new, |change| {
+                    EventParts::CompletedUpdate(change, old, completion)
+                });
+            }
+        }
         let merging = self.hold_update(relation, start, &message, old.as_ref(), &new);
         let handled = self.handle_change(relation, start, message, new, |change| {
             EventParts::Update(change, old)

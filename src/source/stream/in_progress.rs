@@ -263,13 +263,13 @@ fn buffer_relation(
     Ok(Handled::Nothing)
 }
 
-fn spawn<T: Send + 'static>(
+pub(super) fn spawn<T: Send + 'static>(
     task: impl Future<Output = T> + Send + 'static,
 ) -> AbortOnDropHandle<T> {
     AbortOnDropHandle::new(tokio::spawn(task.in_current_span()))
 }
 
-async fn join<T>(task: &mut AbortOnDropHandle<T>) -> Result<T, Failure> {
+pub(super) async fn join<T>(task: &mut AbortOnDropHandle<T>) -> Result<T, Failure> {
     task.await
         .map_err(|error| Failure::internal("a task of the stream has failed").caused_by(error))
 }

@@ -10,6 +10,7 @@ mod hold;
 mod in_progress;
 mod last_commit;
 pub(super) mod messages;
+mod omitted;
 mod partitions;
 mod parts;
 pub(super) mod protocol_v2;
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 use self::hold::Hold;
 use self::in_progress::StreamingState;
 use self::last_commit::LastCommit;
+use self::omitted::OmittedValues;
 use self::parts::EventParts;
 use self::send_lag::SendLag;
 pub(crate) use self::wal_replay::{Replayed, WalReplay};
@@ -81,6 +83,7 @@ pub(crate) struct Source {
     foreign_changes: u64,
     transactions: TransactionState,
     hold: Hold,
+    omitted: OmittedValues,
     last_commit: LastCommit,
     send_lag: SendLag,
     /// Where the open transaction was replicated from.
@@ -149,6 +152,7 @@ impl Source {
             streaming: None,
             replay: None,
             attempt: format!("stream from slot \"{}\"", options.slot),
+            omitted: OmittedValues::new(database.clone()),
             partitions: Partitions::new(database, &options),
             relations: Relations::new(options.tables, options.ownership),
             facts: StreamFacts::default(),
@@ -258,6 +262,9 @@ impl Source {
     pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
         if self.partitions.is_asking() {
             return self.partitions.answer().await;
+        }
+        if self.omitted.is_reading() {
+            return self.omitted.finish_reading().await;
         }
         if self.is_waiting_for_task() {
             return self.finish_streaming_task().await;

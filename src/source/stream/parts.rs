@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Source;
+use super::omitted::Completion;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::postgres::row::Tuple;
@@ -17,6 +18,8 @@ pub(super) enum EventParts {
     /// An insert whose row has the later updates of its transaction.
     MergedInsert(ChangeParts),
     Update(ChangeParts, Option<Range<usize>>),
+    /// An update whose new row has omitted values from the table.
+    CompletedUpdate(ChangeParts, Option<Range<usize>>, Completion),
     Delete(ChangeParts),
     Truncate(ChangeParts),
     Message {
@@ -55,6 +58,11 @@ impl Source {
             }
             EventParts::Update(change, old) => {
                 let new = self.tuple(&change.message, &change.row);
+                let old = old.map(|spans| self.tuple(&change.message, &spans));
+                self.change_event(&change, Operation::Update { old, new })?
+            }
+            EventParts::CompletedUpdate(change, old, _) => {
+                let new = self.omitted.row();
                 let old = old.map(|spans| self.tuple(&change.message, &spans));
                 self.change_event(&change, Operation::Update { old, new })?
             }
@@ -97,6 +105,10 @@ impl Source {
             origin: self.origin.as_ref(),
             snapshot: None,
             stream: Some(&self.facts),
+            has_unread_value: matches!(
+                parts,
+                EventParts::CompletedUpdate(_, _, Completion::Unread)
+            ),
         }
     }
 

@@ -183,6 +183,11 @@ impl Relations {
         }
     }
 
+    /// See [`Ownership::roots`].
+    pub(super) fn root_names(&self, oid: u32) -> Vec<TableName> {
+        self.ownership.roots(oid)
+    }
+
     /// The table that every row so far was of, if there is only one.
     pub(super) fn only(&self) -> Option<&Relation> {
         match self.known.values().next() {

@@ -62,6 +62,11 @@ impl TransactionState {
         self.open.is_some()
     }
 
+    /// Whether the open transaction has changed a selected table so far.
+    pub(super) fn has_changes(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.last.is_some())
+    }
+
     /// The open transaction.
     pub(super) fn current(&self) -> Option<CommitInfo> {
         self.open.as_ref().map(|open| open.commit)

@@ -38,6 +38,8 @@ pub(super) struct Format {
     pub(super) connector_header: Option<Vec<u8>>,
     usual: Option<UsualEnvelope>,
     owner_mark: OwnerMark,
+    /// Consumers expect placeholders. Otherwise a last record without its value is stale.
+    may_omit_values: bool,
 }
 
 /// The texts of our own envelope without an old row. Its metadata is most of it, and need not be parsed.
@@ -113,6 +115,7 @@ impl Format {
             &[]
         };
         format.owner_mark = OwnerMark::of(&records[0], &topic, &connector.topic_prefix, origin);
+        format.may_omit_values = !connector.reads_omitted_values();
         let traits = encoder.builder.column_traits(plan.relation.oid);
         let omitted = traits.with_placeholder.iter();
         let omitted = omitted.filter(|at| !plan.key_positions.contains(at));
@@ -138,6 +141,7 @@ impl Format {
             connector_header: None,
             usual: None,
             owner_mark: OwnerMark::None,
+            may_omit_values: false,
         };
         let (delete, others) = records.split_last()?;
         let fields_of = |record| match format.content(value_text(record))? {
@@ -280,7 +284,8 @@ impl Format {
             Some(Content::Row(row, is_read)) => {
                 cells.extend(self.values(&row).map(|(field, text)| {
                     let omitted = field.placeholder.as_deref().unwrap_or("null");
-                    hashes.cell(field.normalize(text), !is_read && text == omitted)
+                    let is_omitted = self.may_omit_values && !is_read && text == omitted;
+                    hashes.cell(field.normalize(text), is_omitted)
                 }));
                 if self.owner_mark.is_shown(text) {
                     Kind::Live

@@ -96,7 +96,7 @@ pub(super) enum Merging {
 }
 
 /// Something that follows the message being handled.
-enum Ahead {
+pub(super) enum Ahead {
     Message { lsn: u64, range: Range<usize> },
     Keepalive,
     Other(Frame),
@@ -228,7 +228,7 @@ impl Source {
     /// What is `distance` after the start of the message being handled, and the distance of what follows it.
     /// `None` if it has not arrived.
     #[inline]
-    fn look_ahead(&self, distance: usize) -> Result<Option<(Ahead, usize)>, Failure> {
+    pub(super) fn look_ahead(&self, distance: usize) -> Result<Option<(Ahead, usize)>, Failure> {
         if let Some(replay) = &self.replay {
             let message = replay.peek_at(distance);
             return Ok(message.map(|(lsn, range)| (Ahead::Message { lsn, range }, distance + 1)));

@@ -1,0 +1,416 @@
+//! Completes an update that omits an unchanged TOAST value with that value from the table.
+//!
+//! Such an update stays in the buffer until its row was read. One query also answers the later updates of that
+//! table which have arrived, so a backlog is read in batches, and no event overtakes another.
+//!
+//! A query sees at least the update's transaction. If it sees a newer value, or no row, a later change of that key
+//! follows in the stream. So a value may be newer than its event, but the last record of a key is right.
+//!
+//! A value that cannot be read although its row may exist stays omitted, and outdates the topic.
+
+mod columns;
+mod reader;
+mod statement;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use tokio_util::task::AbortOnDropHandle;
+
+use self::reader::{Answer, Answers, IncompleteUpdate, RowValues, ValueReader};
+use super::Source;
+use super::hold::Ahead;
+use super::in_progress::{join, spawn};
+use crate::common::diagnostic::Diagnostic;
+use crate::common::error::Failure;
+use crate::common::log::{LogCode, warn};
+use crate::common::record::FastMap;
+use crate::common::xid::Xid;
+use crate::config::{Database, SourceConnector};
+use crate::postgres::row::{Cell, OwnedTuple, Span, Tuple};
+use crate::source::pgoutput::{self, Message};
+use crate::source::row::Relation;
+use crate::source::{RuleNames, is_change_table};
+
+/// How many updates one query may answer, and among how many messages they are sought.
+const MAX_UPDATES: usize = 512;
+const MAX_MESSAGES: usize = 4_096;
+
+/// The size of the answers that may wait for the updates of other tables.
+const MAX_WAITING_BYTES: usize = 16 << 20;
+
+/// The OIDs of `text`, `char` and `varchar`, whose masks do not depend on the value.
+const MASKED_TYPES: [u32; 3] = [25, 1042, 1043];
+
+pub(super) struct OmittedValues {
+    database: Database,
+    is_enabled: bool,
+    /// By OID, the tables with change events.
+    tables: FastMap<u32, StreamedTable>,
+    /// By OID, the answers to a table's next updates.
+    answers: FastMap<u32, Answers>,
+    /// `None` while it reads, and before its first use.
+    reader: Option<ValueReader>,
+    /// A task of its own, because a paused pipeline must not keep a table locked.
+    reading: Option<AbortOnDropHandle<Reading>>,
+    /// The row of the last [`Completion::Completed`].
+    row: OwnedTuple,
+    /// The OIDs of the tables whose unread values have been logged.
+    warned: BTreeSet<u32>,
+}
+
+struct Reading {
+    reader: ValueReader,
+    oid: u32,
+    answers: Result<Answers, Failure>,
+}
+
+struct StreamedTable {
+    relation: Arc<Relation>,
+    /// For each column, whether records depend on its value.
+    is_needed: Vec<bool>,
+    /// The last transaction that has changed the table.
+    xid: u32,
+    /// The positions of the columns that this transaction has written in no row.
+    untouched: Vec<usize>,
+}
+
+/// What to do with an update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Completion {
+    /// Yield it as it is: it lacks nothing, or its row is gone.
+    Unaffected,
+    /// Handle it again when its row was read.
+    Waiting,
+    /// Yield [`OmittedValues::row`] in place of its new row.
+    Completed,
+    /// The same, but that row still lacks a value.
+    Unread,
+}
+
+impl OmittedValues {
+    pub(super) fn new(database: Database) -> Self {
+        Self {
+            database,
+            is_enabled: true,
+            tables: FastMap::default(),
+            answers: FastMap::default(),
+            reader: None,
+            reading: None,
+            row: OwnedTuple::default(),
+            warned: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn row(&self) -> Tuple<'_> {
+        self.row.as_tuple()
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    /// Waits for the answers. Cancel-safe.
+    pub(super) async fn finish_reading(&mut self) -> Result<(), Failure> {
+        let Some(task) = &mut self.reading else {
+            return Ok(());
+        };
+        let joined = join(task).await;
+        self.reading = None;
+        let reading = joined?;
+        self.reader = Some(reading.reader);
+        self.answers.insert(reading.oid, reading.answers?);
+        Ok(())
+    }
+
+    fn start_reading(
+        &mut self,
+        connector: Arc<SourceConnector>,
+        relation: Arc<Relation>,
+        updates: Vec<IncompleteUpdate>,
+    ) {
+        let oid = relation.oid;
+        self.answers.remove(&oid);
+        let bytes: usize = self.answers.values().map(|answers| answers.bytes).sum();
+        if bytes > MAX_WAITING_BYTES {
+            self.answers.clear();
+        }
+        let mut reader = match self.reader.take() {
+            Some(reader) => reader,
+            None => ValueReader::new(self.database.clone(), connector),
+        };
+        self.reading = Some(spawn(async move {
+            let answers = reader.read(&relation, &updates).await;
+            Reading {
+                reader,
+                oid,
+                answers,
+            }
+        }));
+    }
+
+    fn take_answer(&mut self, oid: u32, lsn: u64) -> Option<Answer> {
+        let answers = self.answers.get_mut(&oid)?;
+        let answer = answers.by_lsn.remove(&lsn);
+        if answers.by_lsn.is_empty() {
+            self.answers.remove(&oid);
+        }
+        answer
+    }
+
+    /// Notes a change that writes all columns of its row except the `omitted` ones.
+    #[inline]
+    fn note_change(&mut self, oid: u32, xid: u32, omitted: &[usize]) {
+        let Some(table) = self.tables.get_mut(&oid) else {
+            return;
+        };
+        if table.xid == xid {
+            table.untouched.retain(|column| omitted.contains(column));
+        } else {
+            table.xid = xid;
+            omitted.clone_into(&mut table.untouched);
+        }
+    }
+
+    /// Whether the transaction `xid` has left these columns as they were, in all rows and under the same keys.
+    fn is_untouched(&self, oid: u32, xid: u32, columns: &[usize]) -> bool {
+        self.tables.get(&oid).is_some_and(|table| {
+            table.xid == xid
+                && columns
+                    .iter()
+                    .all(|column| table.untouched.contains(column))
+        })
+    }
+
+    fn warn_of_unread(&mut self, relation: &Relation) {
+        if !self.warned.insert(relation.oid) {
+            return;
+        }
+        let warning = Diagnostic::new(format!(
+            "an update of {}.{} omits a large value that cannot be read from the table, so its record \
+             lacks that value, and the topic needs a snapshot",
+            relation.schema, relation.table
+        ))
+        .detail(
+            "The column or the key has changed since that update, or its commit waits for walpost as a \
+             synchronous standby. The connector's status shows the topic until it is corrected.",
+        );
+        warn!(LogCode::ToastValueOmitted, message = warning.as_field());
+    }
+}
+
+impl StreamedTable {
+    /// The positions of the needed columns that neither row of an update has.
+    fn lacking(&self, old: Option<Tuple<'_>>, new: Tuple<'_>) -> Vec<usize> {
+        (0..self.is_needed.len())
+            .filter(|&column| {
+                self.is_needed[column] && sent_cell(old, new, column) == Cell::Unchanged
+            })
+            .collect()
+    }
+}
+
+/// The old row has a large value that belongs to the replica identity.
+fn sent_cell<'a>(old: Option<Tuple<'a>>, new: Tuple<'a>, column: usize) -> Cell<'a> {
+    match (new.cell(column), old.map(|old| old.cell(column))) {
+        (Cell::Unchanged, Some(Cell::Text(text))) => Cell::Text(text),
+        (cell, _) => cell,
+    }
+}
+
+/// The row `new`, with the `values` of those `lacking` columns that were read.
+fn completed(new: Tuple<'_>, lacking: &[usize], values: Option<&RowValues>) -> OwnedTuple {
+    OwnedTuple::from_cells((0..new.len()).map(|column| match values {
+        Some(values) if lacking.contains(&column) => values.cell(column),
+        _ => new.cell(column),
+    }))
+}
+
+impl Source {
+    /// Yields updates as the server sends them, for a caller that publishes no change events.
+    pub(crate) fn keep_values_omitted(&mut self) {
+        self.omitted.is_enabled = false;
+    }
+
+    /// Takes the description of a selected table.
+    pub(super) fn describe_for_omitted(&mut self, relation: &Arc<Relation>) {
+        let Some((connector, routing)) = &self.relations.routing else {
+            return;
+        };
+        let name = (relation.schema.clone(), relation.table.clone());
+        self.omitted.answers.remove(&relation.oid);
+        self.omitted.tables.remove(&relation.oid);
+        if !self.omitted.is_enabled
+            || !connector.reads_omitted_values()
+            || !is_change_table(connector, *routing, &name)
+            || connector.reads_only_signals(&name.0, &name.1)
+        {
+            return;
+        }
+        let roots = self.relations.root_names(relation.oid);
+        let names = RuleNames::with_roots(&name, &roots, &connector.tables);
+        let is_needed = relation.columns.iter().map(|column| {
+            let rule = names.rule(&connector.routing.columns, &column.name);
+            rule.is_shown && !(rule.mask.is_some() && MASKED_TYPES.contains(&column.type_oid))
+        });
+        // A description in the middle of a transaction must not make its earlier changes look absent.
+        let has_changes = self.transactions.has_changes();
+        let commit = self.transactions.current();
+        let table = StreamedTable {
+            relation: Arc::clone(relation),
+            is_needed: is_needed.collect(),
+            xid: match commit {
+                Some(commit) if has_changes => commit.xid,
+                _ => 0,
+            },
+            untouched: Vec::new(),
+        };
+        self.omitted.tables.insert(relation.oid, table);
+    }
+
+    /// Takes an insert, or another change that omits nothing.
+    #[inline]
+    pub(super) fn note_whole_row(&mut self, oid: u32) {
+        if !self.omitted.tables.is_empty()
+            && let Some(commit) = self.transactions.current()
+        {
+            self.omitted.note_change(oid, commit.xid, &[]);
+        }
+    }
+
+    /// Decides on the update being handled. `old` and `new` are ranges of `self.spans`.
+    #[inline]
+    pub(super) fn complete_update(
+        &mut self,
+        oid: u32,
+        lsn: u64,
+        message: &Range<usize>,
+        old: Option<&Range<usize>>,
+        new: &Range<usize>,
+    ) -> Result<Completion, Failure> {
+        if self.omitted.tables.is_empty() || !self.spans.contains(&Span::Unchanged) {
+            self.note_whole_row(oid);
+            return Ok(Completion::Unaffected);
+        }
+        self.complete_from_table(oid, lsn, message, old, new)
+    }
+
+    fn complete_from_table(
+        &mut self,
+        oid: u32,
+        lsn: u64,
+        message: &Range<usize>,
+        old: Option<&Range<usize>>,
+        new: &Range<usize>,
+    ) -> Result<Completion, Failure> {
+        let (Some(table), Some(commit), Some((connector, _))) = (
+            self.omitted.tables.get(&oid),
+            self.transactions.current(),
+            &self.relations.routing,
+        ) else {
+            return Ok(Completion::Unaffected);
+        };
+        let connector = Arc::clone(connector);
+        let relation = Arc::clone(&table.relation);
+        let old_row = old.map(|old| self.tuple(message, old));
+        let lacking = table.lacking(old_row, self.tuple(message, new));
+        // An update with an old row may have changed the key, and is then published as an insert.
+        let may_move = old.is_some();
+        let omitted: &[usize] = if may_move { &[] } else { &lacking };
+        self.omitted.note_change(oid, commit.xid, omitted);
+        let routing = &connector.routing;
+        let is_published = routing.update_events || (may_move && routing.insert_events);
+        if lacking.is_empty() || !is_published {
+            return Ok(Completion::Unaffected);
+        }
+        let Some(answer) = self.omitted.take_answer(oid, lsn) else {
+            let updates = self.incomplete_updates(oid, Xid::new(commit.xid))?;
+            if updates.first().is_none_or(|update| update.lsn != lsn) {
+                return Err(Failure::internal(format!(
+                    "{}: an update is missing from the buffer",
+                    self.attempt
+                )));
+            }
+            self.omitted.start_reading(connector, relation, updates);
+            return Ok(Completion::Waiting);
+        };
+        let values = match answer {
+            Answer::Gone => return Ok(Completion::Unaffected),
+            Answer::Row(values) => Some(values),
+            Answer::RowBeforeCommit(values)
+                if self.omitted.is_untouched(oid, commit.xid, &lacking) =>
+            {
+                Some(values)
+            }
+            Answer::RowBeforeCommit(_) | Answer::Unreadable => None,
+        };
+        let row = completed(self.tuple(message, new), &lacking, values.as_ref());
+        let is_complete = lacking
+            .iter()
+            .all(|&column| row.as_tuple().cell(column) != Cell::Unchanged);
+        self.omitted.row = row;
+        if is_complete {
+            return Ok(Completion::Completed);
+        }
+        self.omitted.warn_of_unread(&relation);
+        Ok(Completion::Unread)
+    }
+
+    /// The update being handled, which belongs to the transaction `xid`, and the later ones of its table that
+    /// lack a value, as far as they have arrived.
+    fn incomplete_updates(&self, oid: u32, mut xid: Xid) -> Result<Vec<IncompleteUpdate>, Failure> {
+        let mut updates = Vec::new();
+        let Some(table) = self.omitted.tables.get(&oid) else {
+            return Ok(updates);
+        };
+        let mut spans = Vec::new();
+        let mut distance = 0;
+        for _ in 0..MAX_MESSAGES {
+            let (lsn, range) = match self.look_ahead(distance)? {
+                Some((Ahead::Message { lsn, range }, next)) => {
+                    distance = next;
+                    (lsn, range)
+                }
+                Some((Ahead::Keepalive, next)) => {
+                    distance = next;
+                    continue;
+                }
+                Some((Ahead::Other(_), _)) | None => break,
+            };
+            let bytes = self.bytes(range);
+            spans.clear();
+            match pgoutput::parse(bytes, &mut spans) {
+                Ok(Message::Begin { xid: next, .. }) => xid = Xid::new(next),
+                Ok(Message::Relation(relation)) if relation.oid == oid => break,
+                Ok(Message::Update {
+                    relation,
+                    old_spans,
+                    new_spans,
+                }) if relation == oid => {
+                    let new = Tuple::new(bytes, spans.get(new_spans).unwrap_or_default());
+                    let old =
+                        old_spans.map(|old| Tuple::new(bytes, spans.get(old).unwrap_or_default()));
+                    let lacking = table.lacking(old, new);
+                    if lacking.is_empty() {
+                        continue;
+                    }
+                    let cells = (0..new.len()).map(|column| sent_cell(old, new, column));
+                    updates.push(IncompleteUpdate {
+                        lsn,
+                        xid,
+                        row: OwnedTuple::from_cells(cells),
+                        lacking,
+                    });
+                    if updates.len() == MAX_UPDATES {
+                        break;
+                    }
+                }
+                Ok(_) => {}
+                // The block of a transaction in progress, or an error that is reported in its turn.
+                Err(_) => break,
+            }
+        }
+        Ok(updates)
+    }
+}
