@@ -94,7 +94,7 @@ fn check_predicts_each_unchanged_toast_value_and_finds_an_identity_without_effec
          create table parts (id int primary key) partition by range (id);
          create table part partition of parts default; alter table parts replica identity full",
     );
-    let connector = connector(&scene)
+    let connector = super::with_placeholder(connector(&scene))
         .set("table.include.list", "public.docs,public.parts")
         .set("column.rule.mismatch.strategy", "fail")
         .set("column.mask.with.3.chars", "public.docs.card");

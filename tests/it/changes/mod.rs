@@ -12,6 +12,7 @@ mod init;
 mod migrations;
 mod moved;
 mod names;
+mod omitted;
 mod oracle;
 mod publication;
 mod records;
@@ -61,6 +62,14 @@ pub(crate) fn connector(scene: &Scene) -> Connector {
         .set("key.converter.schemas.enable", "false")
         .set("value.converter", JSON_CONVERTER)
         .set("value.converter.schemas.enable", "false")
+}
+
+/// Publishes Debezium's placeholder for a value that an update omits, instead of reading it from the table.
+pub(crate) fn with_placeholder(connector: Connector) -> Connector {
+    connector.set(
+        "unavailable.value.placeholder",
+        "__debezium_unavailable_value",
+    )
 }
 
 /// Runs `sql` without change events.

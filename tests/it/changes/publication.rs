@@ -466,7 +466,7 @@ fn check_names_what_will_surprise_consumers() {
          insert into docs select id, repeat('x', 500000) from generate_series(1, 4) id;
          create table log (id int); alter table log replica identity full",
     );
-    let connector = every_table(&scene)
+    let connector = super::with_placeholder(every_table(&scene))
         .set("message.key.columns", "public.plain:code")
         .set("column.rule.mismatch.strategy", "fail")
         .set("column.exclude.list", "public.docs.hidden");

@@ -47,7 +47,7 @@ fn an_unchanged_toast_value_without_a_placeholder_is_null_unless_the_column_forb
         "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
     ));
     scene.sql("update orders set note = 'new'");
-    let connector = connector(&scene).set("snapshot.mode", "no_data");
+    let connector = super::with_placeholder(connector(&scene)).set("snapshot.mode", "no_data");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("TOAST");
     walpost.expect_exit(
         4,

@@ -48,7 +48,8 @@ pub(crate) fn assert_check_finds_each_placeholder(
         let topic = changes::topic(&scene, table);
         scene.kafka.create_topic(&topic, 1, &[]);
     }
-    let mut source = changes::connector(&scene).set("table.include.list", "public.[a-z]+s");
+    let mut source = changes::with_placeholder(changes::connector(&scene))
+        .set("table.include.list", "public.[a-z]+s");
     if is_unwrapped {
         source = source
             .set("transforms", "unwrap")
@@ -117,7 +118,8 @@ fn a_sink_that_stores_the_placeholder_asks_for_attention_until_its_advice_is_fol
         let count = format!("select count(*) from copy where {condition}");
         wait::until(condition, wait::SOON, || scene.number(&count) == Some(1));
     };
-    let (source, copy) = (changes::connector(&scene), sink_of(&scene, "orders", COPY));
+    let source = changes::with_placeholder(changes::connector(&scene));
+    let copy = sink_of(&scene, "orders", COPY);
     let mut walpost = Walpost::start(&scene.worker(), &[&source, &copy]).allowing(REMEDY);
     walpost.wait_ready();
     wait_for_copy(&mut scene, "length(note) = 5000");

@@ -26,9 +26,10 @@ use crate::support::{Connector, Record, Scene, Walpost, wait};
 
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
 
-/// Without an initial snapshot, so that only an incremental one publishes the existing rows.
+/// Without an initial snapshot, so that only an incremental one publishes the existing rows. Placeholders are
+/// the harder case for its chunks.
 fn without_rows(scene: &Scene) -> Connector {
-    connector(scene).set("snapshot.mode", "no_data")
+    super::with_placeholder(connector(scene)).set("snapshot.mode", "no_data")
 }
 
 fn start(scene: &Scene, connector: &Connector) -> Walpost {

@@ -84,7 +84,7 @@ impl Pair {
         let [theirs, ours] = ["debezium", "walpost"].map(|writer| {
             let name = format!("{}_{writer}", scene.name);
             scene.kafka.create_topics(&[(name.clone(), 1)], &[]);
-            let connector = connector(&scene)
+            let connector = super::with_placeholder(connector(&scene))
                 .without("table.include.list")
                 .named(&name)
                 .set("plugin.name", "pgoutput")

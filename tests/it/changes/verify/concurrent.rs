@@ -212,7 +212,7 @@ fn a_connector_that_stops_after_its_offset_was_read_has_no_gap() {
 fn a_repair_goes_on_for_a_row_that_has_moved_onto_an_orphaned_key() {
     let create = "alter table orders alter note set storage external;
                   insert into orders (id, note) select n, repeat(md5(n::text), 99) from generate_series(0, 3) n";
-    let mut site = Site::new("moved_onto", create, |it| it);
+    let mut site = Site::new("moved_onto", create, crate::changes::with_placeholder);
     site.hide("delete from orders where id in (1, 2)");
     let pauses = Pauses::new();
     let planned = pauses.at("verify_has_planned");

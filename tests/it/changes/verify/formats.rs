@@ -28,7 +28,8 @@ pub(super) fn unwrapped(connector: Connector, deletes: &str) -> Connector {
 fn finds_and_repairs_drift(configure: impl FnOnce(Connector) -> Connector) {
     let mut site = Site::new("drift", ITEMS, |it| {
         configure(
-            it.set("column.exclude.list", "public.items.secret")
+            crate::changes::with_placeholder(it)
+                .set("column.exclude.list", "public.items.secret")
                 .set("column.rule.mismatch.accept.list", "public.items.later"),
         )
     });

@@ -65,6 +65,13 @@ fn cases() -> Vec<Case> {
                 // Debezium takes no snapshot after a migration.
                 case["config"]["migration.strategy"] = "report".into();
             }
+            // Debezium does not read omitted values from the table.
+            if case["config"]["change.events"] == "true"
+                && case["config"]["unavailable.value.placeholder"].is_null()
+            {
+                case["config"]["unavailable.value.placeholder"] =
+                    "__debezium_unavailable_value".into();
+            }
             if let Some(ours) = corrected.iter().find(|ours| ours["name"] == case["name"]) {
                 for member in ["outcome", "records"] {
                     case[member] = ours[member].clone();

@@ -1,0 +1,120 @@
+//! Large values that an update omits are read from the table.
+
+use serde_json::Value;
+
+use super::{ORDERS, connector, json, scene, summary, tail, topic};
+use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost};
+
+const PLACEHOLDER: &str = "__debezium_unavailable_value";
+
+/// The `note` of row `id` is its digit, 5,000 times.
+const LARGE_ROWS: &str =
+    "alter table orders add n int, add weights float8[] not null, add secret text;
+     alter table orders alter note set storage external, alter weights set storage external,
+         alter secret set storage external;
+     insert into orders select id, repeat(id::text, 5000), 0, array_fill(id, array[1000]), repeat('s', 5000)
+         from generate_series(1, 3) id";
+
+/// A connector whose slot has the changes from now on.
+fn with_backlog(scene: &mut Scene) -> Connector {
+    let name = scene.name.clone();
+    scene.sql(LARGE_ROWS);
+    scene.sql(&format!("create publication {name} for table orders"));
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
+    ));
+    connector(scene).set("snapshot.mode", "no_data")
+}
+
+fn after(record: &Record) -> Value {
+    json(&record.value)["after"].take()
+}
+
+fn note(digit: &str) -> Value {
+    digit.repeat(5000).into()
+}
+
+#[test]
+fn a_backlog_gets_its_values_unless_a_delete_follows() {
+    let mut scene = scene("omitted");
+    let connector = with_backlog(&mut scene);
+    scene.sql("update orders set n = 1 where id = 1; update orders set n = 1 where id = 2");
+    scene.sql("delete from orders where id = 2");
+    scene.sql("update orders set id = 4 where id = 3");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    let mut tail = tail(&scene, "orders");
+    let records = tail.exactly(7);
+    assert_eq!(summary(records), "u1 u2 d2 -2 d3 -3 c4");
+    assert_eq!(after(&records[0])["note"], note("1"));
+    assert_eq!(after(&records[0])["weights"][999], 1.0);
+    assert_eq!(after(&records[1])["note"], PLACEHOLDER);
+    assert_eq!(after(&records[6])["note"], note("3"));
+    walpost.stop();
+}
+
+#[test]
+fn a_column_that_has_taken_the_name_is_not_read_and_a_snapshot_corrects_the_key() {
+    let mut scene = scene("omitted");
+    let connector = with_backlog(&mut scene).set("migration.strategy", "snapshot");
+    scene.sql("update orders set n = 1 where id = 1");
+    scene.sql("alter table orders drop note; alter table orders rename secret to note");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_code("toast_value_omitted");
+    let mut tail = tail(&scene, "orders");
+    let records = tail.at_least(4);
+    assert_eq!(summary(&records[..4]), "u1 r1 r2 r3");
+    assert_eq!(after(&records[0])["note"], PLACEHOLDER);
+    assert_eq!(after(&records[1])["note"], note("s"));
+    walpost.stop();
+}
+
+#[test]
+fn a_role_that_cannot_see_every_row_stops_with_the_grant() {
+    let mut scene = Scene::bare("omitted", Postgres::private(&[]), Kafka::shared());
+    scene.sql(ORDERS);
+    scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
+    let connector = with_backlog(&mut scene)
+        .set("database.user", "reader")
+        .set("database.password", "reader")
+        .set("publication.autocreate.mode", "disabled");
+    scene.sql("create role reader login replication password 'reader'");
+    scene.sql("update orders set n = 1 where id = 1");
+    let spawn =
+        |scene: &Scene| Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    spawn(&scene).expect_exit(2, &["GRANT SELECT ON", "lacks a large value"]);
+    scene.sql("grant select on orders to reader; alter table orders enable row level security");
+    spawn(&scene).expect_exit(2, &["BYPASSRLS", "walpost reads it from"]);
+    scene.sql("alter role reader bypassrls");
+    let mut walpost = spawn(&scene);
+    assert_eq!(
+        after(&tail(&scene, "orders").exactly(1)[0])["note"],
+        note("1")
+    );
+    walpost.stop();
+}
+
+#[test]
+fn a_read_waits_until_the_commit_is_visible() {
+    let server = Postgres::private(&[
+        ("synchronous_standby_names", "absent"),
+        ("synchronous_commit", "local"),
+    ]);
+    let mut scene = Scene::bare("omitted", server, Kafka::shared());
+    scene.sql(ORDERS);
+    scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
+    let connector = with_backlog(&mut scene);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    let mut client = scene.connect();
+    let commit = "begin; update orders set note = repeat('9', 5000) where id = 1;
+        update orders set n = 1 where id = 1; set local synchronous_commit = on; commit";
+    let committing = std::thread::spawn(move || client.batch_execute(commit));
+    walpost.wait_log("cannot be read yet");
+    scene.sql("select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'");
+    committing.join().unwrap().unwrap();
+    assert_eq!(
+        after(&tail(&scene, "orders").exactly(2)[1])["note"],
+        note("9")
+    );
+    walpost.stop();
+}
