@@ -7,6 +7,7 @@ mod changes;
 mod chart;
 mod debezium;
 mod incremental;
+mod large_values;
 mod latency;
 mod meter;
 mod orders;
@@ -45,6 +46,7 @@ enum Kind {
     PayloadStorage(Payloads),
     Idle,
     WideUpdates,
+    LargeValues,
     ChangeBacklog,
     /// A backlog of change events in another format.
     ChangeFormat(&'static Workload, Route),
@@ -166,6 +168,7 @@ fn change_rows() -> Rows {
             Kind::BusyLoad(Application::LockingWorker, Delivery::AtLeastOnce),
         ),
         ("changes-wide", Kind::WideUpdates),
+        ("changes-large-values", Kind::LargeValues),
         ("changes-5ms", Kind::Latency(latency)),
         (
             "changes-schemas",
@@ -275,6 +278,7 @@ fn measure_group(
                     busy_load::compare(stage, options, application, delivery, &mut results)
                 }
                 Kind::WideUpdates => changes::wide_updates(stage, options, debezium, &mut results),
+                Kind::LargeValues => large_values::compare(stage, options, &mut results),
                 Kind::Idle => throughput::idle(stage, options, &mut results),
                 Kind::ChangeBacklog => changes::backlog(stage, options, debezium, &mut results),
                 Kind::ChangeFormat(workload, route) => changes::drain_changes(
@@ -334,6 +338,9 @@ impl Kind {
             Kind::WideUpdates => format!(
                 "change events, backlog of updates of 100 columns, {PER_TRANSACTION} per transaction"
             ),
+            Kind::LargeValues => {
+                "change events, backlog of updates beside an unchanged 20 kB value".to_owned()
+            }
             Kind::Idle => "an idle connector after a burst".to_owned(),
             Kind::ChangeBacklog => format!(
                 "change events, backlog of inserts and updates, {PER_TRANSACTION} per transaction"
