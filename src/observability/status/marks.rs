@@ -29,6 +29,8 @@ pub(crate) enum MarkCause {
     /// Only earlier releases have raised it.
     KeyInvented = 16,
     ChangesUnpublished = 17,
+    /// An update has omitted a large value, which could not be read from the table.
+    ValueUnread = 18,
     /// Stands for the causes of a later release, and is not in [`MarkCause::ALL`].
     Unknown = 63,
 }
@@ -48,7 +50,7 @@ pub(crate) enum MarkKind {
 }
 
 impl MarkCause {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::ColumnAdded,
         Self::ColumnRenamed,
         Self::ColumnRetyped,
@@ -66,6 +68,7 @@ impl MarkCause {
         Self::RowsUnsent,
         Self::KeyInvented,
         Self::ChangesUnpublished,
+        Self::ValueUnread,
     ];
 
     pub(crate) fn kind(self) -> MarkKind {
@@ -76,6 +79,7 @@ impl MarkCause {
             | Self::ColumnReplaced
             | Self::LabelRenamed
             | Self::RowsDiffer
+            | Self::ValueUnread
             | Self::RowsUnsent => MarkKind::StaleValues,
             Self::Truncated
             | Self::Recreated
@@ -99,6 +103,7 @@ impl MarkCause {
             Self::LabelRenamed => "an enum's label was renamed",
             Self::RowsDiffer => "a comparison has found missing or stale rows",
             Self::RowsUnsent => "some of its rows may never have been sent to its topic",
+            Self::ValueUnread => "a large value that an update has omitted could not be read",
             Self::KeyInvented => {
                 "a delete lacked key columns that were outside the replica identity"
             }

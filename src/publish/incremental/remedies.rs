@@ -23,7 +23,9 @@ use crate::publish::requests::SnapshotReceipt;
 use crate::records::record_shape;
 use crate::source::incremental::{Plan, Range, Wanted};
 use crate::source::row::Change;
-use crate::source::tables::{CapturedTable, CapturedTables, ComparisonResult, LayoutEffect, StreamedCauses};
+use crate::source::tables::{
+    CapturedTable, CapturedTables, ComparisonResult, LayoutEffect, StreamedCauses,
+};
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
 const QUIET: Duration = Duration::from_secs(10);

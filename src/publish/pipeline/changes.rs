@@ -41,7 +41,7 @@ impl Pipeline {
         match event {
             Event::Skipped(event) => self.mark_unread_value(event),
             Event::Change(change) => {
-                let cause = (change.relation.oid, MarkCause::RowsUnsent);
+                let cause = (change.relation.oid, MarkCause::ValueUnread);
                 self.drop_reporter.causes.insert(cause, change.lsn);
             }
             _ => {}

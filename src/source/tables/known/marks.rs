@@ -276,6 +276,7 @@ fn may_leave_out_rows(cause: MarkCause) -> bool {
         | MarkCause::ColumnRetyped
         | MarkCause::ColumnReplaced
         | MarkCause::LabelRenamed
+        | MarkCause::ValueUnread
         | MarkCause::Truncated
         | MarkCause::PartitionRemoved
         | MarkCause::OrphansFound

@@ -17,7 +17,8 @@ fn a_null_is_not_replaced_with_a_later_default() {
                   alter table orders add scores real[], add rank int; alter table orders alter scores set storage external;
                   insert into orders values (1, null, null), (2, null, array_fill(1.5::real, array[3000])), (3, null, null)";
     let mut site = Site::new("nulls", create, |it| {
-        crate::changes::with_placeholder(it).set("value.converter.replace.null.with.default", "true")
+        crate::changes::with_placeholder(it)
+            .set("value.converter.replace.null.with.default", "true")
     });
     site.deliver("update orders set rank = 1 where id = 2");
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
