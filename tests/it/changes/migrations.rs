@@ -5,7 +5,7 @@ use std::thread::JoinHandle;
 use serde_json::{Value, json};
 
 use super::{connector, json, scene, summary, tail, topic};
-use crate::support::command::{run, run_files};
+use crate::support::command::run_files;
 use crate::support::pause::Pauses;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
