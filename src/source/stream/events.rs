@@ -418,7 +418,10 @@ impl Source {
                  publication"
             ))
             .coded(LogCode::TableMissing)),
-            Described::Foreign => Ok(Handled::Nothing),
+            Described::Foreign => {
+                self.forget_for_omitted(oid);
+                Ok(Handled::Nothing)
+            }
             Described::AskCatalog(relation) => {
                 self.partitions.ask(relation, self.facts.clone());
                 Ok(Handled::WaitingForCatalog)
@@ -433,7 +436,16 @@ impl Source {
         message: Range<usize>,
         new: Range<usize>,
     ) -> Result<Handled, Failure> {
-        self.note_whole_row(relation);
+        let completion = self.complete_change(relation, start, true, &message, None, &new)?;
+        match completion {
+            Completion::Unaffected => {}
+            Completion::Waiting => return Ok(Handled::WaitingForCatalog),
+            Completion::Completed | Completion::Unread => {
+                return self.handle_change(relation, start, message, new, |change| {
+                    EventParts::CompletedInsert(change, completion)
+                });
+            }
+        }
         match self.hold_insert(relation, start, &message)? {
             Merging::Waiting => Ok(Handled::WaitingForCommit),
             Merging::Merged => {
@@ -458,7 +470,8 @@ impl Source {
         old: Option<Range<usize>>,
         new: Range<usize>,
     ) -> Result<Handled, Failure> {
-        let completion = self.complete_update(relation, start, &message, old.as_ref(), &new)?;
+        let completion =
+            self.complete_change(relation, start, false, &message, old.as_ref(), &new)?;
         match completion {
             Completion::Unaffected => {}
             Completion::Waiting => return Ok(Handled::WaitingForCatalog),

@@ -17,6 +17,8 @@ pub(super) enum EventParts {
     Insert(ChangeParts),
     /// An insert whose row has the later updates of its transaction.
     MergedInsert(ChangeParts),
+    /// An update that a row filter has made an insert, with omitted values from the table.
+    CompletedInsert(ChangeParts, Completion),
     Update(ChangeParts, Option<Range<usize>>),
     /// An update whose new row has omitted values from the table.
     CompletedUpdate(ChangeParts, Option<Range<usize>>, Completion),
@@ -54,6 +56,10 @@ impl Source {
             }
             EventParts::MergedInsert(change) => {
                 let new = self.hold.row();
+                self.change_event(&change, Operation::Insert { new })?
+            }
+            EventParts::CompletedInsert(change, _) => {
+                let new = self.omitted.row();
                 self.change_event(&change, Operation::Insert { new })?
             }
             EventParts::Update(change, old) => {
@@ -107,7 +113,8 @@ impl Source {
             stream: Some(&self.facts),
             has_unread_value: matches!(
                 parts,
-                EventParts::CompletedUpdate(_, _, Completion::Unread)
+                EventParts::CompletedInsert(_, Completion::Unread)
+                    | EventParts::CompletedUpdate(_, _, Completion::Unread)
             ),
         }
     }

@@ -1,8 +1,8 @@
 //! Large values that an update omits are read from the table.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{ORDERS, connector, json, scene, summary, tail, topic};
+use super::{ORDERS, connector, json, scene, scene_on, summary, tail, topic};
 use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost};
 
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
@@ -20,10 +20,15 @@ fn with_backlog(scene: &mut Scene) -> Connector {
     let name = scene.name.clone();
     scene.sql(LARGE_ROWS);
     scene.sql(&format!("create publication {name} for table orders"));
+    create_slot(scene);
+    connector(scene).set("snapshot.mode", "no_data")
+}
+
+fn create_slot(scene: &mut Scene) {
+    let name = scene.name.clone();
     scene.sql(&format!(
         "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
     ));
-    connector(scene).set("snapshot.mode", "no_data")
 }
 
 fn after(record: &Record) -> Value {
@@ -49,6 +54,71 @@ fn a_backlog_gets_its_values_unless_a_delete_follows() {
     assert_eq!(after(&records[0])["weights"][999], 1.0);
     assert_eq!(after(&records[1])["note"], PLACEHOLDER);
     assert_eq!(after(&records[6])["note"], note("3"));
+    walpost.stop();
+}
+
+#[test]
+fn a_row_that_enters_the_filter_gets_its_values_under_the_column_rules() {
+    let mut scene = scene_on("omitted", Postgres::shared_at_least(15));
+    let name = scene.name.clone();
+    scene.sql(LARGE_ROWS);
+    scene.sql(&format!(
+        "create publication {name} for table orders where (id > 1)"
+    ));
+    create_slot(&mut scene);
+    // Postgres sends the first as an insert, and the last as a delete.
+    scene.sql("update orders set id = 4 where id = 1");
+    scene.sql("update orders set n = 1 where id = 2; update orders set n = 1 where id = 3");
+    scene.sql("update orders set id = 0 where id = 3");
+    let connector = connector(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("publication.autocreate.mode", "disabled")
+        .set("column.exclude.list", "public.orders.weights")
+        .set("column.mask.with.3.chars", "public.orders.secret");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut tail = tail(&scene, "orders");
+    let records = tail.exactly(5);
+    assert_eq!(summary(records), "c4 u2 u3 d3 -3");
+    let expected = [
+        json!({ "id": 4, "note": note("1"), "n": 0, "secret": "***" }),
+        json!({ "id": 2, "note": note("2"), "n": 1, "secret": "***" }),
+        json!({ "id": 3, "note": PLACEHOLDER, "n": 1, "secret": "***" }),
+    ];
+    assert_eq!(Vec::from_iter(records[..3].iter().map(after)), expected);
+    walpost.stop();
+}
+
+#[test]
+fn swapped_keys_of_a_partitioned_table_end_with_their_own_values_exactly_once() {
+    let mut scene = Scene::bare("omitted", Postgres::shared_at_least(15), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "{ORDERS} partition by list (id);
+         create table low partition of orders for values in (1, 2, 9);
+         create table high partition of orders for values in (3, 4); {LARGE_ROWS}"
+    ));
+    scene.sql(&format!(
+        "create publication {name} for table orders with (publish_via_partition_root = true)"
+    ));
+    scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
+    create_slot(&mut scene);
+    scene.sql("update orders set n = 1 where id = 3");
+    scene.sql(
+        "update orders set id = 9 where id = 1; update orders set id = 1 where id = 2;
+         update orders set id = 2 where id = 9",
+    );
+    let connector = connector(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("publication.autocreate.mode", "disabled")
+        .set("publish.via.partition.root", "true");
+    let mut walpost = Walpost::start(&scene.worker_for(true), &[&connector]).allowing_any_warning();
+    let mut tail = tail(&scene, "orders");
+    let records = tail.exactly(10);
+    assert_eq!(summary(records), "u3 d1 -1 c9 d2 -2 c1 d9 -9 c2");
+    assert_eq!(
+        [0, 3, 6, 9].map(|index| after(&records[index])["note"].take()),
+        [note("3"), PLACEHOLDER.into(), note("2"), note("1")]
+    );
     walpost.stop();
 }
 

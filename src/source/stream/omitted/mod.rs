@@ -6,6 +6,8 @@
 //! A query sees at least the update's transaction. If it sees a newer value, or no row, a later change of that key
 //! follows in the stream. So a value may be newer than its event, but the last record of a key is right.
 //!
+//! An update that brings its row into a row filter arrives as an insert, and omits the same values.
+//!
 //! A value that cannot be read although its row may exist stays omitted, and outdates the topic.
 
 mod columns;
@@ -233,14 +235,19 @@ impl Source {
         self.omitted.is_enabled = false;
     }
 
+    /// Takes the description of a table that is not selected, but may have been.
+    pub(super) fn forget_for_omitted(&mut self, oid: u32) {
+        self.omitted.answers.remove(&oid);
+        self.omitted.tables.remove(&oid);
+    }
+
     /// Takes the description of a selected table.
     pub(super) fn describe_for_omitted(&mut self, relation: &Arc<Relation>) {
+        self.forget_for_omitted(relation.oid);
         let Some((connector, routing)) = &self.relations.routing else {
             return;
         };
         let name = (relation.schema.clone(), relation.table.clone());
-        self.omitted.answers.remove(&relation.oid);
-        self.omitted.tables.remove(&relation.oid);
         if !self.omitted.is_enabled
             || !connector.reads_omitted_values()
             || !is_change_table(connector, *routing, &name)
@@ -269,9 +276,9 @@ impl Source {
         self.omitted.tables.insert(relation.oid, table);
     }
 
-    /// Takes an insert, or another change that omits nothing.
+    /// Takes a change that omits nothing.
     #[inline]
-    pub(super) fn note_whole_row(&mut self, oid: u32) {
+    fn note_whole_row(&mut self, oid: u32) {
         if !self.omitted.tables.is_empty()
             && let Some(commit) = self.transactions.current()
         {
@@ -279,12 +286,13 @@ impl Source {
         }
     }
 
-    /// Decides on the update being handled. `old` and `new` are ranges of `self.spans`.
+    /// Decides on the insert or update being handled. `old` and `new` are ranges of `self.spans`.
     #[inline]
-    pub(super) fn complete_update(
+    pub(super) fn complete_change(
         &mut self,
         oid: u32,
         lsn: u64,
+        is_insert: bool,
         message: &Range<usize>,
         old: Option<&Range<usize>>,
         new: &Range<usize>,
@@ -293,13 +301,14 @@ impl Source {
             self.note_whole_row(oid);
             return Ok(Completion::Unaffected);
         }
-        self.complete_from_table(oid, lsn, message, old, new)
+        self.complete_from_table(oid, lsn, is_insert, message, old, new)
     }
 
     fn complete_from_table(
         &mut self,
         oid: u32,
         lsn: u64,
+        is_insert: bool,
         message: &Range<usize>,
         old: Option<&Range<usize>>,
         new: &Range<usize>,
@@ -316,11 +325,12 @@ impl Source {
         let old_row = old.map(|old| self.tuple(message, old));
         let lacking = table.lacking(old_row, self.tuple(message, new));
         // An update with an old row may have changed the key, and is then published as an insert.
-        let may_move = old.is_some();
+        let may_move = is_insert || old.is_some();
         let omitted: &[usize] = if may_move { &[] } else { &lacking };
         self.omitted.note_change(oid, commit.xid, omitted);
         let routing = &connector.routing;
-        let is_published = routing.update_events || (may_move && routing.insert_events);
+        let is_published =
+            (!is_insert && routing.update_events) || (may_move && routing.insert_events);
         if lacking.is_empty() || !is_published {
             return Ok(Completion::Unaffected);
         }
@@ -380,35 +390,40 @@ impl Source {
             };
             let bytes = self.bytes(range);
             spans.clear();
-            match pgoutput::parse(bytes, &mut spans) {
-                Ok(Message::Begin { xid: next, .. }) => xid = Xid::new(next),
+            let (old_spans, new_spans) = match pgoutput::parse(bytes, &mut spans) {
+                Ok(Message::Begin { xid: next, .. }) => {
+                    xid = Xid::new(next);
+                    continue;
+                }
                 Ok(Message::Relation(relation)) if relation.oid == oid => break,
                 Ok(Message::Update {
                     relation,
                     old_spans,
                     new_spans,
-                }) if relation == oid => {
-                    let new = Tuple::new(bytes, spans.get(new_spans).unwrap_or_default());
-                    let old =
-                        old_spans.map(|old| Tuple::new(bytes, spans.get(old).unwrap_or_default()));
-                    let lacking = table.lacking(old, new);
-                    if lacking.is_empty() {
-                        continue;
-                    }
-                    let cells = (0..new.len()).map(|column| sent_cell(old, new, column));
-                    updates.push(IncompleteUpdate {
-                        lsn,
-                        xid,
-                        row: OwnedTuple::from_cells(cells),
-                        lacking,
-                    });
-                    if updates.len() == MAX_UPDATES {
-                        break;
-                    }
-                }
-                Ok(_) => {}
+                }) if relation == oid => (old_spans, new_spans),
+                Ok(Message::Insert {
+                    relation,
+                    new_spans,
+                }) if relation == oid => (None, new_spans),
+                Ok(_) => continue,
                 // The block of a transaction in progress, or an error that is reported in its turn.
                 Err(_) => break,
+            };
+            let new = Tuple::new(bytes, spans.get(new_spans).unwrap_or_default());
+            let old = old_spans.map(|old| Tuple::new(bytes, spans.get(old).unwrap_or_default()));
+            let lacking = table.lacking(old, new);
+            if lacking.is_empty() {
+                continue;
+            }
+            let cells = (0..new.len()).map(|column| sent_cell(old, new, column));
+            updates.push(IncompleteUpdate {
+                lsn,
+                xid,
+                row: OwnedTuple::from_cells(cells),
+                lacking,
+            });
+            if updates.len() == MAX_UPDATES {
+                break;
             }
         }
         Ok(updates)
