@@ -471,6 +471,13 @@ fn a_debezium_file_is_told_what_changes_its_meaning() {
             .collect()
     };
     assert_eq!(told(&text), Vec::<String>::new());
+    for has_changes in [false, true] {
+        let names = told(&format!(
+            "{text}{class}topic.prefix=p\nchange.events={has_changes}\n"
+        ));
+        let is_told = names.iter().any(|name| name == "include.unknown.datatypes");
+        assert_eq!(is_told, has_changes);
+    }
     let told = told(&format!("{text}{class}record.timestamp=commit\n"));
     assert!(
         told.contains(&"offset.mismatch.strategy".to_owned()),

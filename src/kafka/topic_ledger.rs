@@ -1,7 +1,8 @@
 //! How the keys of each topic of change events were placed, and whether it is still the same topic. No I/O.
 //!
 //! A key's last record is only its last within one partition. So a topic keeps the partition count and the partitioner
-//! of its first records for as long as it has the same id, unless the operator confirms others.
+//! of its first records for as long as it has the same id, unless the operator confirms others. A copy in another
+//! cluster keeps them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,10 @@ pub(crate) struct TopicLedger {
 
 #[derive(Debug, Default)]
 struct LedgerState {
+    /// The id of the cluster that has the topics; empty if it is unknown.
+    cluster: String,
+    /// Whether the topics are those of an offset that was reset.
+    is_from_reset: bool,
     topics: BTreeMap<String, LedgerEntry>,
     partitioner: KeyPartitioner,
     /// `partitioning.confirmed`.
@@ -153,7 +158,7 @@ impl LedgerState {
 impl TopicLedger {
     /// Continues from the text of an offset. An invalid text counts as absent.
     pub(crate) fn decode(text: Option<Arc<str>>) -> Self {
-        let stored: BTreeMap<String, StoredEntry> = text
+        let (cluster, stored): (String, BTreeMap<String, StoredEntry>) = text
             .as_deref()
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
@@ -162,6 +167,7 @@ impl TopicLedger {
             .filter_map(|(name, entry)| Some((name, LedgerEntry::decode(entry)?)))
             .collect();
         let state = LedgerState {
+            cluster,
             topics,
             text,
             ..LedgerState::default()
@@ -170,6 +176,61 @@ impl TopicLedger {
             state: Arc::new(Mutex::new(state)),
             changed: Arc::default(),
         }
+    }
+
+    /// Continues from the text that a reset has kept.
+    pub(crate) fn after_reset(text: Arc<str>) -> Self {
+        let ledger = Self::decode(Some(text));
+        ledger.state.lock().is_from_reset = true;
+        ledger
+    }
+
+    /// Whether the topics are known to have been in another cluster than this one.
+    pub(crate) fn has_left_for(&self, cluster: &str) -> bool {
+        let state = self.state.lock();
+        !state.cluster.is_empty() && !cluster.is_empty() && state.cluster != cluster
+    }
+
+    /// Follows a start in `cluster`, whose lookup has found the `topics`. The `copies` are those of them that have
+    /// come from another cluster with their records. Call this before any other lookup.
+    pub(crate) fn begin(
+        &self,
+        cluster: &str,
+        topics: &[TopicDescription],
+        copies: &BTreeSet<String>,
+    ) {
+        let has_moved = self.has_left_for(cluster);
+        let mut state = self.state.lock();
+        for topic in topics {
+            let Some(mut entry) = state.topics.get(&topic.name).copied() else {
+                continue;
+            };
+            let id = short_topic_id(topic.id);
+            let partitions = topic.leaders.len() as u32;
+            let exists = topic.error == Code::NoError && partitions > 0;
+            let is_another =
+                exists && (has_moved || (id != NO_ID && entry.id != NO_ID && id != entry.id));
+            if exists && copies.contains(&topic.name) {
+                entry.id = id;
+                entry.key_partitions = entry.key_partitions.min(partitions);
+            } else if state.is_from_reset
+                && (is_another || topic.error == Code::UnknownTopicOrPartition)
+            {
+                // As at a first start, `snapshot.mode` alone decides whether a new topic gets the rows.
+                state.topics.remove(&topic.name);
+                state.unencoded += 1;
+                continue;
+            } else if is_another {
+                entry = LedgerEntry::new(id, partitions, state.partitioner);
+                entry.rows = TopicRows::Lost;
+            }
+            self.put(&mut state, &topic.name, entry);
+        }
+        if !cluster.is_empty() && state.cluster != cluster {
+            cluster.clone_into(&mut state.cluster);
+            state.unencoded += usize::from(!state.topics.is_empty());
+        }
+        self.encode(&mut state);
     }
 
     /// The text for the next offset; `None` without a topic.
@@ -255,11 +316,6 @@ impl TopicLedger {
 
     pub(crate) fn names(&self) -> BTreeSet<String> {
         self.names_where(|_| true)
-    }
-
-    /// The topics whose deletion shows only while they are absent.
-    pub(crate) fn names_without_id(&self) -> BTreeSet<String> {
-        self.names_where(|entry| entry.id == NO_ID)
     }
 
     pub(crate) fn grown_topics(&self) -> Vec<GrownTopic> {
@@ -353,7 +409,7 @@ impl TopicLedger {
             .iter()
             .map(|(name, entry)| (name, entry.encode()))
             .collect();
-        let text = serde_json::to_string(&stored).ok();
+        let text = serde_json::to_string(&(&state.cluster, stored)).ok();
         state.text = text.map(Arc::from);
         state.is_unstored = true;
         self.changed.notify_one();
@@ -418,10 +474,14 @@ mod tests {
     fn the_text_has_its_released_value() {
         let ledger = TopicLedger::default();
         ledger.configure(KeyPartitioner::Fnv1a, &[]);
+        ledger.begin("a", &[], &BTreeSet::new());
         ledger.observe("t", 7, 3);
         ledger.observe("t", 8, 4);
         delete(&ledger);
-        assert_eq!(ledger.for_offset().as_deref(), Some(r#"{"t":[8,4,2,3]}"#));
+        assert_eq!(
+            ledger.for_offset().as_deref(),
+            Some(r#"["a",{"t":[8,4,2,3]}]"#)
+        );
     }
 
     #[test]
@@ -468,5 +528,50 @@ mod tests {
         assert!(restarted(&ledger).recreated_topics().contains("t"));
         ledger.on_marks_stored();
         assert!(restarted(&ledger).recreated_topics().is_empty());
+    }
+
+    #[test]
+    fn a_count_outlasts_a_reset_and_a_copy_but_not_its_topic() {
+        // Whether the offset was reset, the next cluster and id, whether it is a copy, and the results.
+        for (is_reset, cluster, id, is_copy, expected, lacks_rows) in [
+            (false, "a", 7, false, 3, false),
+            (false, "a", 8, false, 5, true),
+            (false, "b", 8, true, 3, false),
+            (false, "b", 8, false, 5, true),
+            (false, "b", 0, false, 5, true),
+            (true, "a", 7, false, 3, false),
+            (true, "a", 8, false, 5, false),
+            (true, "b", 8, true, 3, false),
+            (true, "b", 8, false, 5, false),
+        ] {
+            let first = TopicLedger::default();
+            first.begin("a", &[], &BTreeSet::new());
+            first.observe("t", 7, 3);
+            let ledger = if is_reset {
+                TopicLedger::after_reset(first.for_offset().unwrap())
+            } else {
+                restarted(&first)
+            };
+            assert_eq!(ledger.has_left_for(cluster), cluster == "b");
+            let topic = TopicDescription {
+                name: "t".to_owned(),
+                error: Code::NoError,
+                id,
+                leaders: vec![0; 5],
+                is_read_denied: false,
+            };
+            let copies = BTreeSet::from_iter(is_copy.then(|| "t".to_owned()));
+            ledger.begin(cluster, &[topic], &copies);
+
+            let ledger = restarted(&ledger);
+            let case = format!("{is_reset} {cluster} {id} {is_copy}");
+            assert!(!ledger.has_left_for(cluster), "{case}");
+            assert_eq!(ledger.observe("t", id, 5), expected, "{case}");
+            assert_eq!(
+                ledger.recreated_topics().contains("t"),
+                lacks_rows,
+                "{case}"
+            );
+        }
     }
 }

@@ -1,5 +1,8 @@
 //! Reads and writes encoded offsets, in a topic or a file.
 
+use serde_json::Value;
+
+use super::codec;
 use super::draft::Draft;
 use super::file::FileStore;
 use super::kafka::KafkaStore;
@@ -24,6 +27,27 @@ impl Backend {
         match self {
             Backend::Kafka(store) => store.write(draft).await,
             Backend::File(store) => store.write(draft.map(Draft::into_members)).await,
+        }
+    }
+
+    /// Keeps the ledger of `topics` after a reset. It has the key of the tables record, so that every reader, also
+    /// Debezium and an earlier release, finds no offset.
+    pub(super) async fn keep_topics(&self, topics: &str) -> Result<(), Failure> {
+        let members = codec::encode_kept_topics(topics);
+        match self {
+            Backend::Kafka(store) => {
+                let value = Value::Object(members).to_string();
+                store.write_kept(value.as_bytes()).await
+            }
+            Backend::File(store) => store.write_kept(members).await,
+        }
+    }
+
+    /// The key of that record among the other offsets of a read.
+    pub(super) fn key_of_kept_topics(&self) -> String {
+        match self {
+            Backend::Kafka(store) => String::from_utf8_lossy(&store.tables_key).into_owned(),
+            Backend::File(store) => store.tables_key.clone(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! What a new offset keeps of the one that it replaces. No I/O.
 //!
-//! `offsets reset` deletes every member, and the unfinished snapshots of earlier names.
+//! `offsets reset` deletes every member except `topics`, and the unfinished snapshots of earlier names.
 //! `offsets adopt` keeps every member, except for the time and the host in the stamp.
 //!
 //! | Member | A start | `offsets set` | Either, in another cluster or database |

@@ -68,6 +68,7 @@ pub(super) fn check_location(path: &Path) -> Result<String, Failure> {
 pub(super) struct FileStore {
     path: PathBuf,
     key: String,
+    pub(super) tables_key: String,
     /// The size of the file at this store's last write.
     size: Arc<AtomicU64>,
 }
@@ -76,8 +77,10 @@ impl FileStore {
     /// Checks that the file is readable and its directory writable.
     pub(super) async fn open(path: &Path, connector: &SourceConnector) -> Result<Self, Failure> {
         let key = codec::key(&connector.name, &connector.topic_prefix);
+        let tables_key = codec::tables_key(&connector.name, &connector.topic_prefix);
         let store = Self {
             path: path.to_owned(),
+            tables_key: String::from_utf8_lossy(&tables_key).into_owned(),
             key: String::from_utf8_lossy(&key).into_owned(),
             size: Arc::default(),
         };
@@ -121,6 +124,16 @@ impl FileStore {
                 Some(members) => entries.insert(store.key.clone(), members),
                 None => entries.remove(&store.key),
             };
+            store.write_entries_atomically(&entries)
+        })
+        .await
+    }
+
+    /// Stores what outlasts a reset.
+    pub(super) async fn write_kept(&self, members: Map<String, Value>) -> Result<(), Failure> {
+        self.with_lock(move |store| {
+            let mut entries = store.read_entries(Phase::Running)?;
+            entries.insert(store.tables_key.clone(), members);
             store.write_entries_atomically(&entries)
         })
         .await
@@ -338,6 +351,7 @@ mod tests {
 
     fn store(path: &Path, name: &str) -> FileStore {
         FileStore {
+            tables_key: format!("tables of {name}"),
             size: Arc::default(),
             path: path.to_owned(),
             key: String::from_utf8(codec::key(name, "p")).unwrap(),

@@ -92,6 +92,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{OffsetStorage, SourceConnector, Worker};
+use crate::kafka::TopicLedger;
 use crate::producer::{Committed, Delivered};
 
 /// Proof that an offset is durable. Only this module creates one: after writing a
@@ -129,6 +130,8 @@ pub(crate) struct OffsetStore {
     recovery_offset: OnceLock<Draft>,
     /// The offsets that were loaded for other connector names or values of `topic.prefix`.
     others: Vec<OtherOffset>,
+    /// The text of the ledger of topics that the last reset has kept. It counts only without an offset.
+    kept_topics: Option<Arc<str>>,
     /// See [`OffsetStore::locate`].
     location: Option<Location>,
     backend: Backend,
@@ -178,6 +181,7 @@ impl OffsetStore {
             lacks_tables: false,
             recovery_offset: OnceLock::new(),
             others: Vec::new(),
+            kept_topics: None,
             location: None,
             backend,
         }
@@ -216,6 +220,11 @@ impl OffsetStore {
         let metadata = stored.and(self.loaded()).map(|it| it.metadata.clone());
         self.state
             .recall(ownership, stored, metadata.unwrap_or_default());
+        if stored.is_none()
+            && let Some(text) = &self.kept_topics
+        {
+            self.state.topics = TopicLedger::after_reset(Arc::clone(text));
+        }
         self.state.stamp = self.next_stamp();
     }
 
@@ -245,7 +254,7 @@ impl OffsetStore {
     }
 
     /// How the keys of the topics of change events were placed, from [`OffsetStore::recall`] on.
-    pub(crate) fn topics(&self) -> &crate::kafka::TopicLedger {
+    pub(crate) fn topics(&self) -> &TopicLedger {
         &self.state.topics
     }
 

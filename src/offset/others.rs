@@ -42,7 +42,7 @@ impl FoundOffset {
 #[derive(Default)]
 pub(super) struct StoreContents {
     pub(super) own: Option<FoundOffset>,
-    /// The offsets of other connectors or values of `topic.prefix`, by key.
+    /// The offsets of other connectors or values of `topic.prefix`, and what a reset has kept, by key.
     pub(super) others: BTreeMap<String, FoundOffset>,
 }
 
@@ -132,6 +132,8 @@ impl OffsetStore {
         scope: ReadScope,
     ) -> Result<Option<FoundOffset>, Failure> {
         let contents = self.backend.read(scope).await?;
+        let kept = contents.others.get(&self.backend.key_of_kept_topics());
+        self.kept_topics = kept.and_then(|kept| codec::decode_kept_topics(&kept.members));
         let others = contents.others.into_iter();
         self.others = others
             .filter_map(|(key, offset)| OtherOffset::decode(&key, offset, &self.slot))

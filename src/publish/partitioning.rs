@@ -1,18 +1,21 @@
 //! Refuses a partitioner that would move the keys of a topic of change events, and words the ways out.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::incremental::list_tables;
 use super::new_topic_settings;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::SourceConnector;
-use crate::kafka::{Inspector, KeyPartitioner, TopicLedger, spawn_detached};
+use crate::kafka::{Inspector, KeyPartitioner, RequestError, TopicLedger, spawn_detached};
 use crate::records::{is_topic, unfiltered_change_topic};
 use crate::source::tables::{CapturedTable, KnownTables};
 
 /// How many topics a message names.
 pub(super) const NAMED_TOPICS: usize = 20;
+
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prepares `ledger` for the connector, and fails if a topic's keys were placed by another partitioner. Both `ledger`
 /// and `known` come from the stored offset.
@@ -26,13 +29,16 @@ pub(super) async fn verify_partitioner(
     };
     let configured = KeyPartitioner::of(&connector.delivery.producer);
     ledger.configure(configured, &options.confirmed_partitioning);
+    // The producer may create a deleted topic again before anything else has missed it.
+    look_up(connector, ledger, ledger.names()).await?;
     let recorded = ledger.names();
-    let mut suspects = recorded.clone();
-    suspects.retain(|topic| ledger.other_partitioner(topic).is_some());
+    let has_suspects = recorded
+        .iter()
+        .any(|topic| ledger.other_partitioner(topic).is_some());
     let mut written = BTreeSet::new();
     let mut unrecorded = BTreeMap::new();
     // An offset of 0.9.0 or earlier has the partitioner only in the hashes of its tables.
-    if !suspects.is_empty() || (recorded.is_empty() && known.is_listed()) {
+    if has_suspects || (recorded.is_empty() && known.is_listed()) {
         for table in &list_tables(connector).await?.tables {
             if !has_key(table) {
                 continue;
@@ -48,14 +54,8 @@ pub(super) async fn verify_partitioner(
             written.insert(topic);
         }
     }
-    suspects.extend(unrecorded.keys().cloned());
-    let has_suspects = !suspects.is_empty();
-    // The producer may create a deleted topic again before anything else has missed it.
-    suspects.extend(ledger.names_without_id());
-    if let Err(failure) = look_up(connector, ledger, suspects).await
-        && has_suspects
-    {
-        return Err(failure);
+    if !unrecorded.is_empty() {
+        look_up(connector, ledger, unrecorded.keys().cloned().collect()).await?;
     }
     for (topic, earlier) in unrecorded {
         ledger.set_earlier_partitioner(&topic, earlier);
@@ -71,24 +71,44 @@ pub(super) async fn verify_partitioner(
     }
 }
 
+/// Records in `ledger` what the cluster and the `topics` are now.
 async fn look_up(
     connector: &SourceConnector,
     ledger: &TopicLedger,
     topics: BTreeSet<String>,
 ) -> Result<(), Failure> {
     const ATTEMPT: &str = "describe the topics of the tables";
-    if topics.is_empty() {
-        return Ok(());
-    }
     let inspector = Inspector::open(&connector.delivery.producer)?;
-    let lookup = spawn_detached(move || {
-        let names: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
-        inspector.describe_topics(&names, false)
-    });
-    let described = lookup
+    let ledger = ledger.clone();
+    spawn_detached(move || follow_cluster(&inspector, &ledger, &topics))
         .await
         .map_err(|_| Failure::retriable(ATTEMPT))?
-        .map_err(|error| error.failure(ATTEMPT))?;
+        .map_err(|error| error.failure(ATTEMPT))
+}
+
+fn follow_cluster(
+    inspector: &Inspector,
+    ledger: &TopicLedger,
+    topics: &BTreeSet<String>,
+) -> Result<(), RequestError> {
+    let names: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
+    let described = inspector.describe_topics(&names, false)?;
+    let cluster = inspector.cluster_id(CLUSTER_ID_TIMEOUT).unwrap_or_default();
+    let mut copies = BTreeSet::new();
+    // Within one cluster, the records of a recreated topic may be those that an earlier attempt had in flight.
+    if ledger.has_left_for(&cluster) {
+        let mut partitions = Vec::new();
+        for topic in &described {
+            let numbers = (0..).take(topic.leaders.len());
+            partitions.extend(numbers.map(|number: i32| (topic.name.clone(), number)));
+        }
+        for ((topic, _), end) in inspector.list_offsets(&partitions, rdkafka::Offset::End)? {
+            if end > 0 {
+                copies.insert(topic);
+            }
+        }
+    }
+    ledger.begin(&cluster, &described, &copies);
     ledger.observe_all(&described);
     Ok(())
 }

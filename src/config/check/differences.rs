@@ -27,6 +27,23 @@ const DEFAULTS: [(&str, &str); 4] = [
     ),
 ];
 
+/// As [`DEFAULTS`], for the values of change events.
+const VALUE_DEFAULTS: [(&str, &str); 3] = [
+    (
+        "value.converter.replace.null.with.default",
+        "NULL stays NULL here and becomes its column's default in Debezium; with JsonConverter, `true` restores that",
+    ),
+    (
+        "unavailable.value.placeholder",
+        "an update has its unchanged large values here and a placeholder in Debezium; \
+         `__debezium_unavailable_value` restores that",
+    ),
+    (
+        "include.unknown.datatypes",
+        "a column of an unknown type is published here and left out in Debezium; `false` restores that",
+    ),
+];
+
 /// Says what changes meaning. Only a file that names Debezium's class was written for Debezium.
 pub(in crate::config) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findings) {
     if !is_debezium(settings) {
@@ -41,6 +58,14 @@ pub(in crate::config) fn tell(settings: &Settings, worker: &Settings, findings: 
     }
     for (name, text) in DEFAULTS {
         if settings.get(name).is_none() {
+            findings.notice(settings.origin(), name, text);
+        }
+    }
+    let has_change_events = settings
+        .get("change.events")
+        .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    for (name, text) in VALUE_DEFAULTS {
+        if has_change_events && is_unset(name, settings, worker) {
             findings.notice(settings.origin(), name, text);
         }
     }

@@ -98,7 +98,7 @@ impl MarkCause {
         match self {
             Self::ColumnAdded => "a column was added with a default",
             Self::ColumnRenamed => "a column was renamed",
-            Self::ColumnRetyped => "a column's type was changed",
+            Self::ColumnRetyped => "a column's type or values were changed by ALTER COLUMN",
             Self::ColumnReplaced => "a column was replaced or newly published",
             Self::LabelRenamed => "an enum's label was renamed",
             Self::RowsDiffer => "a comparison has found missing or stale rows",

@@ -45,7 +45,7 @@ pub(super) struct KafkaStore {
     connector: String,
     topic_prefix: String,
     key: Vec<u8>,
-    tables_key: Vec<u8>,
+    pub(super) tables_key: Vec<u8>,
     pub(super) splitter: Mutex<Splitter>,
     /// The size of the largest record that can be written, as far as it is known.
     record_limit: usize,
@@ -228,6 +228,11 @@ impl KafkaStore {
             crate::common::pause::at("tables_record_stored").await;
         }
         self.produce(&self.key, Some(&values.offset)).await
+    }
+
+    /// Stores what outlasts a reset.
+    pub(super) async fn write_kept(&self, value: &[u8]) -> Result<(), Failure> {
+        self.produce(&self.tables_key, Some(value)).await
     }
 
     pub(super) fn last_tables_record(&self) -> Option<PositionRecord> {

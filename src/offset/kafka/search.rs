@@ -53,6 +53,14 @@ impl Search {
             self.read_rest(&mut reader, &mut seen)?;
             let keys = seen.by_key.keys().filter(|other| **other != key);
             others.extend(keys.filter_map(|other| other_offset(other, &seen, &reader)));
+            let tables_key = codec::tables_key(&self.connector, &self.topic_prefix);
+            if let Some(value) = seen.value(&tables_key, &reader)
+                && let Ok(members) = serde_json::from_slice::<Map<String, Value>>(value)
+                && codec::decode_kept_topics(&members).is_some()
+            {
+                let name = String::from_utf8_lossy(&tables_key).into_owned();
+                others.insert(name, FoundOffset::whole(members));
+            }
         }
         let own = match seen.value(&key, &reader) {
             Some(value) => Some(self.complete(self.parse(value)?, &seen, &reader)?),

@@ -169,8 +169,17 @@ impl IncrementalSnapshots {
             info!("{summary}; {property} rules out a snapshot");
             return;
         }
-        let oid = table.origin.oid;
-        self.queue.known.mark_unsent_rows(oid);
+        self.queue.known.mark_recreated_topic(table.origin.oid);
+        // The copy of an empty table's topic in another cluster looks like a new topic too.
+        if table
+            .definition
+            .live_rows
+            .max(table.estimated_rows.unwrap_or(0))
+            == 0
+        {
+            info!("{summary}; the table seems to be empty");
+            return;
+        }
         let warning = Diagnostic::new(summary).step(Step::walpost(
             "Unless a snapshot of the table follows by itself, take one",
             &["snapshot", "--table", &table_expression(&table.label)],

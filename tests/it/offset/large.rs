@@ -355,7 +355,14 @@ fn the_commands_and_the_rest_api_see_one_whole_offset() {
 
     assert_eq!(send("DELETE", "offsets", "").status, 200);
     let (deleted, tables) = large.newest();
-    assert_eq!((deleted.value, tables.value), (None, None));
+    assert_eq!(deleted.value, None);
+    let kept = tables.json();
+    let names: Vec<&String> = kept.as_object().unwrap().keys().collect();
+    assert_eq!(names, ["walpost_topics"]);
+    assert_eq!(
+        send("GET", "offsets", "").json()["offsets"].to_string(),
+        "[]"
+    );
 
     let mut orphan = offset.json();
     orphan["walpost_tables"] = "sha256:00".into();

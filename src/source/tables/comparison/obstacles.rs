@@ -72,8 +72,8 @@ impl KnownTables {
             && self.snapshot_obstacle(connector, table).is_none()
     }
 
-    /// Whether so many `rows` of the table `oid` are too many for an automatic snapshot. Rows that its topic has never
-    /// had have no limit, because `snapshot.mode` asks for them.
+    /// Whether so many `rows` of the table `oid` are too many for an automatic snapshot. Filling a new, renamed or
+    /// recreated topic has no limit, because `snapshot.mode` asks for that.
     pub(crate) fn exceeds_max_rows(
         &self,
         connector: &SourceConnector,
@@ -82,7 +82,7 @@ impl KnownTables {
     ) -> bool {
         let options = connector.change_events.as_ref();
         options.is_some_and(|options| rows > options.migration_max_rows)
-            && !self.causes(oid).any(|cause| cause == MarkCause::RowsUnsent)
+            && !self.has_only_unsent_rows(oid)
     }
 
     /// Returns how a snapshot could harm the earlier records in the topic of a table that was recreated, or that

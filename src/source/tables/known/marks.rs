@@ -220,6 +220,22 @@ impl KnownTables {
         self.raise(oid, MarkCause::RowsUnsent, 0)
     }
 
+    /// Marks the topic of the table `oid` as lacking its rows, which replaces the stale values that it had.
+    pub(crate) fn mark_recreated_topic(&mut self, oid: u32) {
+        self.mark_unsent_rows(oid);
+        self.clear_causes(oid, |cause| {
+            cause != MarkCause::RowsUnsent && is_stale_by_migration(cause)
+        });
+    }
+
+    /// Whether unsent rows are the only reason for a snapshot of the table `oid`. Those that a comparison leaves
+    /// start none by themselves, so an automatic snapshot is then one that fills a topic.
+    pub(in crate::source::tables) fn has_only_unsent_rows(&self, oid: u32) -> bool {
+        self.causes(oid)
+            .filter(|cause| cause.kind() == MarkKind::StaleValues)
+            .eq([MarkCause::RowsUnsent])
+    }
+
     pub(crate) fn dismiss(&mut self, is_dismissed: impl Fn(u32) -> bool) {
         self.remove_marks(&is_dismissed);
         self.layouts.retain(|it| !is_dismissed(it.oid));

@@ -190,3 +190,28 @@ fn only_later_snapshots_make_up_for_the_deletion_of_old_keys() {
         assert_eq!(state.mark_count, 0);
     }
 }
+
+#[test]
+fn only_filling_a_topic_has_no_row_limit() {
+    let is_unlimited =
+        |known: &KnownTables| known.needs_snapshot(OID) && known.has_only_unsent_rows(OID);
+    for is_migrated_first in [false, true] {
+        let mut known = KnownTables::default();
+        known.raise(OID, MarkCause::Returned, 0);
+        if is_migrated_first {
+            known.raise(OID, MarkCause::ColumnAdded, 0);
+        }
+        let result = comparison(1, 50, Evidence::Unknown);
+        known.apply_comparison(&result, &BTreeMap::from([(OID, 1)]));
+        assert!(
+            known
+                .causes(OID)
+                .any(|cause| cause == MarkCause::RowsUnsent)
+        );
+        assert!(!is_unlimited(&known));
+        known.raise(OID, MarkCause::ColumnAdded, 0);
+        assert!(!is_unlimited(&known));
+        known.mark_recreated_topic(OID);
+        assert!(is_unlimited(&known));
+    }
+}

@@ -83,6 +83,28 @@ fn keys_stay_in_their_partitions_when_their_topic_grows() {
 }
 
 #[test]
+fn keys_stay_in_their_partitions_after_a_reset() {
+    let mut site = site("reset_count", |file| file);
+    let topic = site.topic("item");
+    write(&mut site);
+    site.walpost.stop();
+    site.scene.kafka.grow_topic(&topic, 5);
+    for _ in 0..2 {
+        run_files(&["offsets", "reset"], &site.worker, &[&site.connector]).expect(0);
+    }
+    let connector = site
+        .connector
+        .clone()
+        .set("snapshot.mode", "no_data")
+        .set("snapshot.existing.slot", "stream");
+    let mut site = Site::start(site.scene, site.worker, connector);
+    site.deliver("update item set v = 'newer'");
+    wait_until_topic_is_table(&mut site, "");
+    let records = consumer::read(&site.scene.kafka.bootstrap(), &[&topic]);
+    assert!(records.iter().all(|record| record.partition < 3));
+}
+
+#[test]
 fn another_partitioner_needs_a_new_topic_or_a_confirmation() {
     let mut site = site("partitioner", |file| file);
     write(&mut site);
