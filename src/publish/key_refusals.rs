@@ -12,7 +12,7 @@ use crate::source::{
     Catalog, ReplicationSlot, SelectedTables, key_identity_steps, with_planned_identities,
 };
 
-const PAGE: &str = "docs/change-events-tables.md#replica-identity";
+const PAGE: &str = "docs/change-events-tables.md#rejected-keys";
 
 /// The published tables of a connector, with the replica identities that a start gives them.
 #[derive(Default)]

@@ -191,6 +191,10 @@ impl Step {
         self.setting.as_ref().is_some_and(|setting| setting.keep)
     }
 
+    fn continues_settings_of(&self, previous: &Self) -> bool {
+        self.instruction.is_empty() && self.is_kept_setting() && previous.is_kept_setting()
+    }
+
     /// The sentence that follows a setting.
     pub(crate) fn afterword(&self) -> Option<&'static str> {
         let setting = self.setting.as_ref()?;
@@ -204,13 +208,24 @@ impl Step {
     /// The `steps` as sentences in one line, with each text between backticks.
     pub(crate) fn in_one_line(steps: &[Step]) -> String {
         let mut sentences = Vec::new();
-        for step in steps {
+        for (position, step) in steps.iter().enumerate() {
             let instruction = match step.instruction.as_str() {
                 "" => "Then",
                 instruction => instruction,
             };
             sentences.push(format!("{instruction}: `{}`.", step.text));
-            sentences.extend(step.afterword().map(str::to_owned));
+            // The kept settings of one instruction share a sentence.
+            if steps
+                .get(position + 1)
+                .is_some_and(|next| next.continues_settings_of(step))
+            {
+                continue;
+            }
+            if position > 0 && step.continues_settings_of(&steps[position - 1]) {
+                sentences.push("Keep these settings afterwards.".to_owned());
+            } else {
+                sentences.extend(step.afterword().map(str::to_owned));
+            }
         }
         sentences.join(" ")
     }

@@ -243,7 +243,7 @@ log_codes! {
     /// The keys of a table's change events may differ from its earlier ones.
     KeyChanged = "key_changed", "change-events-tables.md#migrations-with-waiting-changes";
     /// A table's key is deferrable, allows NULL or is outside its replica identity, so the connector stops.
-    KeyUnreliable = "key_unreliable", "change-events-tables.md#replica-identity";
+    KeyUnreliable = "key_unreliable", "change-events-tables.md#rejected-keys";
     /// A table's definition or a setting can give consumers other records than they expect.
     RecordsAtRisk = "records_at_risk", "check.md";
 

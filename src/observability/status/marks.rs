@@ -31,6 +31,8 @@ pub(crate) enum MarkCause {
     ChangesUnpublished = 17,
     /// An update has omitted a large value, which could not be read from the table.
     ValueUnread = 18,
+    /// The key's constraint was replaced, and may have been deferrable in between.
+    KeyReplaced = 19,
     /// Stands for the causes of a later release, and is not in [`MarkCause::ALL`].
     Unknown = 63,
 }
@@ -50,7 +52,7 @@ pub(crate) enum MarkKind {
 }
 
 impl MarkCause {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::ColumnAdded,
         Self::ColumnRenamed,
         Self::ColumnRetyped,
@@ -69,6 +71,7 @@ impl MarkCause {
         Self::KeyInvented,
         Self::ChangesUnpublished,
         Self::ValueUnread,
+        Self::KeyReplaced,
     ];
 
     pub(crate) fn kind(self) -> MarkKind {
@@ -80,6 +83,7 @@ impl MarkCause {
             | Self::LabelRenamed
             | Self::RowsDiffer
             | Self::ValueUnread
+            | Self::KeyReplaced
             | Self::RowsUnsent => MarkKind::StaleValues,
             Self::Truncated
             | Self::Recreated
@@ -104,6 +108,9 @@ impl MarkCause {
             Self::RowsDiffer => "a comparison has found missing or stale rows",
             Self::RowsUnsent => "some of its rows may never have been sent to its topic",
             Self::ValueUnread => "a large value that an update has omitted could not be read",
+            Self::KeyReplaced => {
+                "its key's constraint was replaced, and may have been deferrable in between"
+            }
             Self::KeyInvented => {
                 "a delete lacked key columns that were outside the replica identity"
             }
@@ -165,7 +172,10 @@ impl MarkedTable {
     pub(crate) fn may_lack_records(&self) -> bool {
         self.causes.iter().any(|cause| {
             cause.kind() != MarkKind::StaleValues
-                || matches!(cause, MarkCause::RowsDiffer | MarkCause::RowsUnsent)
+                || matches!(
+                    cause,
+                    MarkCause::RowsDiffer | MarkCause::RowsUnsent | MarkCause::KeyReplaced
+                )
         })
     }
 

@@ -199,8 +199,8 @@ impl KeyGuard {
                 if change.commit.is_some() {
                     refusal = refusal.detail(
                         "The connector has stopped before the first such change. Nothing mends the changes that \
-                         wait in the slot, so the table needs a new topic. The connector then skips those that lack \
-                         a part of their key, and the other tables lose nothing.",
+                         wait in the slot, so the table needs a new topic. The connector then skips them or sends \
+                         them there, and the snapshot makes that topic right. The other tables lose nothing.",
                     );
                     refusal = with_new_topic(refusal, &self.connector, [name]);
                 }

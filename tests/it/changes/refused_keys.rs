@@ -157,6 +157,24 @@ fn a_key_that_becomes_deferrable_stops_the_stream() {
 }
 
 #[test]
+fn a_key_that_was_deferrable_unseen_gets_its_live_rows_back_by_a_snapshot() {
+    let mut scene = scene("deferred_unseen");
+    scene.sql("insert into orders values (1, 'a'), (2, 'b')");
+    let (mut walpost, mut follower) = spawn(&scene, &connector(&scene));
+    follow_until_well(&mut scene, &mut walpost, &mut follower);
+
+    scene.sql(
+        "alter table orders replica identity full, drop constraint orders_pkey, add primary key (id) deferrable;
+         update orders set id = id + 1;
+         alter table orders drop constraint orders_pkey, add primary key (id)",
+    );
+    let records = summary(tail(&scene, "orders").at_least(10));
+    assert_eq!(records, "r1 r2 d1 -1 c2 d2 -2 c3 r2 r3");
+    follow_until_well(&mut scene, &mut walpost, &mut follower);
+    walpost.stop();
+}
+
+#[test]
 fn a_new_table_with_the_topic_of_another_stops_the_stream_until_it_is_renamed() {
     let mut scene = scene("same_topic");
     let name = scene.name.clone();

@@ -1,12 +1,14 @@
 //! The member `column_history`, in the encoding of [`packed`](super::packed).
 //!
-//! It is a list of tables. Each has its OID and three lists:
+//! It is a list of tables. Each has its OID, three lists and a number for its key:
 //!
 //! | List | Numbers of an entry |
 //! |---|---|
 //! | Files | OID, file XOR OID, and 0 or the TOAST table XOR OID |
 //! | Stamps | How many consecutive columns have it, and the stamp XOR the previous one |
 //! | Unreviewed columns | Number |
+//!
+//! The key's number is 0 if it has no history. Otherwise it is the constraint XOR the OID, above four bits of flags.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +16,14 @@ use base64::engine::general_purpose::STANDARD;
 use super::packed::{Reader, Writer};
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::column_history::ColumnHistory;
+use crate::source::tables::known::key_history::KeyHistory;
 use crate::source::tables::listing::{DataFile, TableStamps};
+
+const HAS_KEY: u64 = 1;
+const ALLOWS_DEFERRAL: u64 = 2;
+const WAS_SWAPPED: u64 = 4;
+const WAS_STREAMED_FULL: u64 = 8;
+const FLAG_BITS: u32 = 4;
 
 /// Returns `None` if no table has a history.
 pub(super) fn pack(known: &KnownTables) -> Option<String> {
@@ -50,6 +59,7 @@ pub(super) fn pack(known: &KnownTables) -> Option<String> {
         for number in &history.unreviewed {
             writer.number(*number);
         }
+        writer.number(history.key.map_or(0, |key| pack_key(oid, key)));
     }
     Some(STANDARD.encode(&writer.bytes))
 }
@@ -73,12 +83,31 @@ pub(super) fn unpack(text: &str, known: &mut KnownTables) -> Option<()> {
         let history = ColumnHistory {
             stamps: TableStamps { files, columns },
             unreviewed: reader.list(Reader::number::<u16>)?,
+            key: unpack_key(oid, reader.number()?),
         };
         if let Some(definition) = &mut known.entry(oid).definition {
             definition.history = Some(history);
         }
     }
     Some(())
+}
+
+fn pack_key(oid: u32, key: KeyHistory) -> u64 {
+    (u64::from(key.constraint ^ oid) << FLAG_BITS)
+        | HAS_KEY
+        | (u64::from(key.allows_deferral) * ALLOWS_DEFERRAL)
+        | (u64::from(key.was_swapped) * WAS_SWAPPED)
+        | (u64::from(key.was_streamed_full) * WAS_STREAMED_FULL)
+}
+
+fn unpack_key(oid: u32, number: u64) -> Option<KeyHistory> {
+    let key = KeyHistory {
+        constraint: u32::try_from(number >> FLAG_BITS).ok()? ^ oid,
+        allows_deferral: number & ALLOWS_DEFERRAL != 0,
+        was_swapped: number & WAS_SWAPPED != 0,
+        was_streamed_full: number & WAS_STREAMED_FULL != 0,
+    };
+    (number & HAS_KEY != 0).then_some(key)
 }
 
 fn read_file(reader: &mut Reader) -> Option<(u32, DataFile)> {
@@ -113,8 +142,14 @@ mod tests {
                 columns: vec![5, 5, 6],
             },
             unreviewed: [3].into(),
+            key: Some(KeyHistory {
+                constraint: 6,
+                allows_deferral: false,
+                was_swapped: true,
+                was_streamed_full: true,
+            }),
         });
-        let text = "AQcBAA4NAgIFAQMBAw==";
+        let text = "AQcBAA4NAgIFAQMBAx0=";
         assert_eq!(pack(&known).as_deref(), Some(text));
         assert_eq!(unpack(&text[..8], &mut without_history), None);
         unpack(text, &mut without_history).unwrap();

@@ -13,6 +13,7 @@ use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::destination::Redirection;
 use crate::source::tables::known::entry::TableEntry;
 use crate::source::tables::known::facts::{EnumFact, Layout, name_hash};
+use crate::source::tables::known::key_history::KeyHistory;
 use crate::source::tables::known::published::NameHolder;
 use crate::source::tables::listing::{CapturedTable, CapturedTables, Origin};
 
@@ -162,10 +163,25 @@ impl<'k> Baseline<'k> {
         } else if let Some(mark) = self.before.entries.get(&oid).and_then(|it| it.column_mark) {
             findings.extend(listed.changes_since_release(mark));
         }
+        let mut stored = listed.to_stored(earlier);
+        // A key column's new type replaces the constraint too, also if it only widens a `varchar`.
+        let has_same_key = findings
+            .iter()
+            .all(|finding| finding.cause != MarkCause::KeyChanged);
+        let earlier_key = earlier
+            .filter(|before| has_same_key && before.key == stored.key)
+            .and_then(|before| before.history.as_ref()?.key);
+        let (key, is_replaced) = table
+            .definition
+            .key_constraint
+            .map(|constraint| KeyHistory::follow(earlier_key, constraint))
+            .unzip();
+        if is_replaced == Some(true) {
+            findings.push(Finding::of_table(MarkCause::KeyReplaced));
+        }
         for finding in &findings {
             now.raise(oid, finding.cause, 0);
         }
-        let mut stored = listed.to_stored(earlier);
         stored.partitions = table.partitions.iter().map(|it| it.oid).collect();
         now.entry(oid).definition = Some(stored);
         if let Some(layouts) = self.layouts.get(&name_hash(&table.definition.relation)) {
@@ -179,7 +195,7 @@ impl<'k> Baseline<'k> {
                 .get_or_insert_default()
                 .hides_columns = true;
         }
-        now.follow_columns(table, earlier);
+        now.follow_columns(table, earlier, key);
         findings
     }
 

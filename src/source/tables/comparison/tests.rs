@@ -44,6 +44,7 @@ fn table(oid: u32) -> CapturedTable {
         hides_columns: false,
         live_rows: 0,
         stamps: TableStamps::default(),
+        key_constraint: None,
     };
     CapturedTable {
         label: "s.t".to_owned(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::KnownTables;
 use super::facts::StoredTable;
+use super::key_history::KeyHistory;
 use crate::observability::MarkKind;
 use crate::source::tables::listing::{CapturedTable, ColumnState, TableStamps};
 
@@ -13,11 +14,18 @@ pub(crate) struct ColumnHistory {
     /// The numbers of the columns that have appeared beside a hidden one since the last snapshot that corrected the
     /// topic, and that no setting has by their exact names. Each may be a copy of hidden values.
     pub(crate) unreviewed: BTreeSet<u16>,
+    /// `None` if no unique index has the columns of the record key.
+    pub(crate) key: Option<KeyHistory>,
 }
 
 impl KnownTables {
     /// Stores the history of `table`, whose definition and marks are up to date. `earlier` is its previous definition.
-    pub(crate) fn follow_columns(&mut self, table: &CapturedTable, earlier: Option<&StoredTable>) {
+    pub(crate) fn follow_columns(
+        &mut self,
+        table: &CapturedTable,
+        earlier: Option<&StoredTable>,
+        key: Option<KeyHistory>,
+    ) {
         let oid = table.origin.oid;
         let definition = &table.definition;
         let hides_columns =
@@ -38,6 +46,7 @@ impl KnownTables {
         self.entry(oid).definition.get_or_insert_default().history = Some(ColumnHistory {
             stamps: definition.stamps.clone(),
             unreviewed,
+            key,
         });
     }
 

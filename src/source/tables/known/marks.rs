@@ -132,9 +132,14 @@ impl KnownTables {
         change: &Change<'_>,
     ) -> LayoutEffect {
         let layout = Layout::of(connector, change);
-        match self.definition(layout.oid) {
+        let effect = match self.definition(layout.oid) {
             Some(stored) if layout.is_that_of(stored) => LayoutEffect::None,
             _ => self.layouts.push(layout),
+        };
+        if self.note_identity(change.relation) {
+            LayoutEffect::Stored
+        } else {
+            effect
         }
     }
 
@@ -284,6 +289,7 @@ fn may_leave_out_rows(cause: MarkCause) -> bool {
     match cause {
         MarkCause::RowsDiffer
         | MarkCause::RowsUnsent
+        | MarkCause::KeyReplaced
         | MarkCause::Recreated
         | MarkCause::Returned
         | MarkCause::ChangesUnpublished => true,

@@ -5,6 +5,7 @@ pub(super) mod column_history;
 pub(super) mod destination;
 pub(super) mod entry;
 pub(super) mod facts;
+pub(super) mod key_history;
 pub(super) mod layouts;
 pub(super) mod marks;
 mod moved;

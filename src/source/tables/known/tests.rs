@@ -85,6 +85,7 @@ fn each_cause_ends_only_by_its_proof_or_by_a_dismissal() {
             | MarkCause::ColumnReplaced
             | MarkCause::LabelRenamed
             | MarkCause::ValueUnread
+            | MarkCause::KeyReplaced
             | MarkCause::RowsDiffer
             | MarkCause::RowsUnsent => "ends stays stays ends ends stays ends",
             MarkCause::Truncated

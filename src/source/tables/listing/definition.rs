@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
+use super::key_constraint::KeyConstraint;
 use super::stamps::{DataFile, TableStamps};
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
@@ -33,6 +34,7 @@ pub(crate) struct TableDefinition {
     /// From the cumulative statistics, which need no `ANALYZE`.
     pub(crate) live_rows: u64,
     pub(crate) stamps: TableStamps,
+    pub(crate) key_constraint: Option<KeyConstraint>,
 }
 
 /// Which columns a table's change events have before the transforms.
@@ -87,6 +89,7 @@ struct Storage {
     live_rows: u64,
     columns: Vec<StoredColumn>,
     stamps: Vec<u32>,
+    key_constraints: Vec<(String, u32)>,
 }
 
 #[derive(Deserialize)]
@@ -108,6 +111,8 @@ const STORAGE: &str = "SELECT to_json(t) FROM (SELECT c.oid::bigint, relfilenode
     ARRAY(SELECT coalesce((SELECT d.xmin FROM pg_attrdef d WHERE adrelid = attrelid AND adnum = attnum), \
     a.xmin)::text::bigint FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 ORDER BY attnum) \
     ELSE '{}' END AS stamps, \
+    ARRAY(SELECT json_build_array(conname, k.oid::bigint) FROM pg_constraint k \
+    WHERE conrelid = c.oid AND contype IN ('p', 'u')) AS key_constraints, \
     greatest(pg_stat_get_live_tuples(c.oid), 0) AS live_rows, CASE WHEN c.oid = ANY ($2) THEN \
     ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, atthasmissing AS has_missing, \
     atthasdef OR attnotnull OR typdefaultbin IS NOT NULL AS has_default \
@@ -190,8 +195,10 @@ impl DefinitionRows {
                 });
             }
             let parts = sender.published_as(false).into_iter();
+            let shape = shape_of(connector, &relation, &resolved.facts, &resolved.rules);
             let definition = TableDefinition {
-                shape: shape_of(connector, &relation, &resolved.facts, &resolved.rules),
+                key_constraint: self.key_constraint(sender, &relation, &shape),
+                shape,
                 relation,
                 facts: resolved.facts,
                 columns,
@@ -207,6 +214,21 @@ impl DefinitionRows {
             definitions.push(definition);
         }
         Ok(definitions)
+    }
+
+    fn key_constraint(
+        &self,
+        sender: &Table,
+        relation: &Relation,
+        shape: &RecordShape,
+    ) -> Option<KeyConstraint> {
+        let columns: Vec<&str> = shape
+            .key
+            .iter()
+            .map(|at| relation.columns[*at].name.as_str())
+            .collect();
+        let storage = self.storage.get(&sender.oid)?;
+        KeyConstraint::of(sender, &columns, &storage.key_constraints)
     }
 
     fn stamps(&self, sender: &Table) -> TableStamps {

@@ -7,6 +7,7 @@
 mod attached;
 mod definition;
 mod key;
+mod key_constraint;
 mod origin;
 mod partitioned;
 mod read;
@@ -28,6 +29,7 @@ use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
 pub(crate) use definition::{Destination, RecordShape, ShapeOf};
 pub(crate) use key::{NoUsableKey, usable_key};
+pub(super) use key_constraint::KeyConstraint;
 pub(super) use origin::{Additions, Origin};
 pub(crate) use partitioned::PartitionedTable;
 pub(crate) use read::{StreamTables, captured_tables, streamed_tables};

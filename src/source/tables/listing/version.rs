@@ -29,6 +29,11 @@ impl CapturedTables {
         if definition.stamps.has_replaced_file() {
             facts.push(json!(definition.stamps.columns));
         }
+        if let Some(key) = definition.key_constraint
+            && key.allows_deferral
+        {
+            facts.push(json!(key.oid));
+        }
         fnv1a(json!(facts).to_string().as_bytes())
     }
 }

@@ -219,7 +219,7 @@ impl<'a> Round<'a> {
         ));
     }
 
-    /// The key stays deferrable until walpost has met it, because nothing shows it afterwards. walpost then stops, unless
+    /// The key stays deferrable until walpost has met it, because only a snapshot follows otherwise. walpost then stops, unless
     /// the file names a key, in which case no step brings the earlier key back.
     fn shift_deferrable_key(&mut self) -> Result<(), String> {
         self.scene.sql(
