@@ -24,6 +24,8 @@ pub(crate) enum LastingLoss {
     DeletedBeforePublication { table: String },
     /// The changes of `table` were skipped, although it may have been a partition of `root`.
     UnknownTable { table: String, root: String },
+    /// A record of `table` lacks a large value that no longer exists, and no delete may follow it.
+    VanishedValue { table: String },
     /// The offset has disappeared while the connector was running.
     LostOffset,
     /// Poison or unroutable events were skipped.
@@ -122,6 +124,7 @@ mod tests {
             r#"{"kind":"unproven","incident":{"unpublished":[]},"oids":[7],"reason":"table_gone"}"#,
             r#"{"kind":"deleted_before_publication","table":"a.b"}"#,
             r#"{"kind":"unknown_table","table":"a.b","root":"a.c"}"#,
+            r#"{"kind":"vanished_value","table":"a.b"}"#,
             r#"{"kind":"lost_offset"}"#,
             r#"{"kind":"skipped_events"}"#,
             r#"{"kind":"lost_dead_letters"}"#,

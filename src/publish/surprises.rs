@@ -16,7 +16,9 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
-use crate::records::{ChangeColumns, UnchangedToast, replaces_keys, route_table};
+use crate::records::{
+    ChangeColumns, UnchangedToast, keeps_removed_rows, replaces_keys, route_table,
+};
 use crate::source::catalog::{Publication, Storage, Table};
 use crate::source::{
     Catalog, IdentityConflict, LastListing, SelectedTables, TableRouting, full_identity_conflict,
@@ -77,7 +79,12 @@ pub(crate) async fn find_surprises(
         let Some(columns) = ChangeColumns::of(connector, &relation, &resolved) else {
             continue;
         };
-        let mut surprises = surprises(connector, table, &columns, storage);
+        // A publication that walpost has yet to create has no name.
+        let has_deletes = publication.deletes
+            || publication.name.is_empty()
+            || !connector.publication.tolerate_mismatch;
+        let keeps_rows = keeps_removed_rows(connector, &relation, &resolved, has_deletes);
+        let mut surprises = surprises(connector, table, &columns, storage, keeps_rows);
         let unsent = resolved.unsent.iter().filter(|column| column.is_shown);
         let generated: Vec<&str> = unsent.map(|column| column.name.as_str()).collect();
         surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
@@ -91,7 +98,10 @@ pub(crate) async fn find_surprises(
                 format!("{} ({})", table.label(), names.join(", "))
             };
             let mut conflict = None;
-            if matches!(surprise, Surprise::Toast(_) | Surprise::RootIdentity) {
+            if matches!(
+                surprise,
+                Surprise::Toast(_) | Surprise::VanishingToast | Surprise::RootIdentity
+            ) {
                 conflict = full_identity_conflict(table, publication, &publications);
                 if conflict.is_none() {
                     entry += &partitions_to_alter(table);
@@ -158,14 +168,17 @@ enum Surprise {
     FutureToast(UnchangedToast),
     /// Omitted values are read from a table whose rows the role may not see.
     UnreadableToast,
+    /// Omitted values are read from a table whose rows can go without a published delete.
+    VanishingToast,
 }
 
-/// Each with the columns that cause it.
+/// Each with the columns that cause it. `keeps_rows` is whether the table's topic keeps removed rows.
 fn surprises<'c>(
     connector: &SourceConnector,
     table: &Table,
     columns: &'c ChangeColumns,
     storage: &HashMap<u32, Storage>,
+    keeps_rows: bool,
 ) -> Vec<(Surprise, Vec<&'c str>)> {
     let routing = &connector.routing;
     let parts = table.published_as(false);
@@ -188,8 +201,14 @@ fn surprises<'c>(
         && files().any(|(_, files)| files.toast_bytes > 0);
     for (name, effect) in columns.unchanged.iter().filter(|it| is_omitted(&it.0)) {
         let surprise = if connector.reads_omitted_values() {
+            if keeps_rows && is_likely {
+                omitted
+                    .entry(Surprise::VanishingToast)
+                    .or_default()
+                    .push(name);
+            }
             if !is_unreadable {
-                break;
+                continue;
             }
             Surprise::UnreadableToast
         } else if is_likely {
@@ -268,6 +287,14 @@ impl Surprise {
                  value (above about 2 kB) unchanged would stop the connector"
             ))
             .detail("Grant it SELECT on those tables, and BYPASSRLS if they have row-level security."),
+            Self::VanishingToast => Diagnostic::new(format!(
+                "if a row is removed before walpost has read a TOAST value (above about 2 kB) that its update \
+                 left unchanged, its last record lacks that value in {tables}"
+            ))
+            .detail(format!(
+                "The connector's settings let rows go without a delete, so that record stays. Name the columns \
+                 in column.exclude.list{or_full}"
+            )),
             Self::FutureToast(effect) => {
                 let effect = match effect {
                     UnchangedToast::Placeholder => {

@@ -66,8 +66,8 @@ pub(crate) use omitted::{incomplete_key, omission_warnings};
 pub(crate) use poison::{Poison, PoisonCause};
 pub(crate) use shared_topics::{SharedTopic, TopicOwners, shared_default_topics};
 pub(crate) use table_router::{
-    ChangeColumns, fixed_change_topic, publishes_changes, raw_topic, route_table, routed_topic,
-    router_of, unfiltered_change_topic, unrouted_warning,
+    ChangeColumns, fixed_change_topic, keeps_removed_rows, publishes_changes, raw_topic,
+    route_table, routed_topic, router_of, unfiltered_change_topic, unrouted_warning,
 };
 pub(crate) use types::calendar::timestamp_micros;
 

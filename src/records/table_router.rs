@@ -8,7 +8,7 @@ use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table, UnchangedToast};
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, names, transform};
-use crate::config::{SourceConnector, TransformKind};
+use crate::config::{ChangeTransform, DeleteHandling, SourceConnector, TransformKind};
 use crate::source::row::Relation;
 use crate::source::{ResolvedTable, TableRouter, TableRouting};
 
@@ -33,6 +33,30 @@ pub(crate) fn publishes_changes(connector: &SourceConnector, schema: &str, table
         route_table(connector, schema, table),
         TableRouting::ChangeEvents(_)
     ) && !signals.is_some_and(|it| it.is(schema, table))
+}
+
+/// Whether the settings let a row leave this table without a record that deletes it from the topic.
+/// `has_deletes` is whether the publication has them.
+pub(crate) fn keeps_removed_rows(
+    connector: &SourceConnector,
+    relation: &Relation,
+    resolved: &ResolvedTable,
+    has_deletes: bool,
+) -> bool {
+    let Some(options) = &connector.change_events else {
+        return false;
+    };
+    let drops_deletes = |kind: &TransformKind| {
+        matches!(kind, TransformKind::Change(ChangeTransform::Unwrap(unwrap))
+            if unwrap.deletes == DeleteHandling::Drop && !(unwrap.keeps_tombstones && options.tombstones))
+    };
+    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let steps = transform::possible_steps(&connector.routing.transforms, topic);
+    let lacks_deletes = !has_deletes
+        || !connector.routing.delete_events
+        || resolved.rule_names.iter().any(|it| options.is_pruned(it))
+        || steps.iter().any(|step| drops_deletes(&step.transform.kind));
+    lacks_deletes && publishes_changes(connector, &relation.schema, &relation.table)
 }
 
 /// [`router_of`] for the checks of [`source`](crate::source).

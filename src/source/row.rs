@@ -149,6 +149,8 @@ pub(crate) struct Details<'a> {
     pub(crate) stream: Option<&'a StreamFacts>,
     /// The update omits a value that could not be read, and no later change need bring it.
     pub(crate) has_unread_value: bool,
+    /// The change omits a large value, and the table no longer has its row.
+    pub(crate) has_vanished_value: bool,
 }
 
 /// A replication origin, and the commit's LSN there.

@@ -51,6 +51,8 @@ pub(crate) enum ConcernKind {
     LostOffset,
     /// An event has become a tombstone, because it lacks the member that its payload is computed from.
     UnintendedTombstone,
+    /// A key's last record may lack a large value that no longer exists.
+    VanishedValue,
 }
 
 impl ConcernKind {
@@ -83,6 +85,7 @@ impl ConcernKind {
             Self::DeletedBeforePublication => LogCode::RowsDeletedBeforePublication,
             Self::LostOffset => LogCode::OffsetLost,
             Self::UnintendedTombstone => LogCode::PayloadMemberMissing,
+            Self::VanishedValue => LogCode::ToastValueOmitted,
         }
     }
 }
@@ -148,6 +151,11 @@ impl Concern {
                 "An event was published as a tombstone",
                 "Correct the template or the application, and publish such events again.",
             ),
+            ConcernKind::VanishedValue => (
+                "The last record of a removed row may lack a large value",
+                "No snapshot can restore the value. If consumers need it, take it from an earlier record of \
+                 that key, or from a backup.",
+            ),
             ConcernKind::UnknownTable => (
                 "Changes of an unknown table were skipped",
                 "If it was a partition, its changes are missing.",
@@ -161,7 +169,9 @@ impl Concern {
             ConcernKind::RejectedWrites => {
                 problem.explained_in("change-events-tables.md#replica-identity")
             }
-            ConcernKind::DeletedBeforePublication | ConcernKind::UnknownTable => {
+            ConcernKind::DeletedBeforePublication
+            | ConcernKind::UnknownTable
+            | ConcernKind::VanishedValue => {
                 problem.step(Step::walpost("Then clear this warning", &dismiss).manual())
             }
             ConcernKind::LostOffset => problem.step(

@@ -53,6 +53,15 @@ fn concern(loss: &LastingLoss) -> Option<Concern> {
                  before walpost could record it as a partition; if it was one, write its rows again"
             ),
         ),
+        LastingLoss::VanishedValue { table } => (
+            ConcernKind::VanishedValue,
+            format!(
+                "a row of {table} was gone before walpost could read a large value that its update omits, so \
+                 that record lacks the value, and the connector's settings may let no delete follow it; to \
+                 prevent that, set REPLICA IDENTITY FULL on the table or on each of its partitions, but not if \
+                 a publication has a column list for it"
+            ),
+        ),
         LastingLoss::LostOffset => (
             ConcernKind::LostOffset,
             "the connector's offset has disappeared from its topic or file, so it has continued as on a first \
@@ -86,6 +95,7 @@ pub(in crate::observability) fn report(entry: &LossEntry) -> Option<PossibleLoss
         LastingLoss::Unknown(_) => Some(PossibleLossReport::unknown(entry.since_ms)),
         LastingLoss::DeletedBeforePublication { .. }
         | LastingLoss::UnknownTable { .. }
+        | LastingLoss::VanishedValue { .. }
         | LastingLoss::LostOffset
         | LastingLoss::SkippedEvents
         | LastingLoss::LostDeadLetters => None,

@@ -107,6 +107,7 @@ impl LossState {
             | LossKind::Listed(
                 LastingLoss::DeletedBeforePublication { .. }
                 | LastingLoss::UnknownTable { .. }
+                | LastingLoss::VanishedValue { .. }
                 | LastingLoss::LostDeadLetters
                 | LastingLoss::Unknown(_),
             ) => false,

@@ -206,6 +206,9 @@ impl Pipeline {
                     events.with_keepalive(watched).await?;
                     let keyed = self.keys.bind(session, &relation, &table);
                     events.with_keepalive(keyed).await?;
+                    let connector = self.record_builder.connector();
+                    let kept = self.vanished.bind(session, connector, &relation, &table);
+                    events.with_keepalive(kept).await?;
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);
                     events.with_keepalive(observed).await?;

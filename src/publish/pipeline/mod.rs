@@ -15,6 +15,7 @@ mod sender;
 mod slot_guard;
 mod table_names;
 pub(super) mod tombstones;
+mod vanished;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,6 +122,7 @@ pub(super) struct Pipeline {
     table_log: TableLog,
     drop_reporter: DropReporter,
     tombstones: TombstoneReporter,
+    vanished: vanished::VanishedValues,
     poison: PoisonHandler,
     pub(super) hidden: HiddenColumns,
     pub(super) keys: KeyGuard,
@@ -181,6 +183,7 @@ impl Pipeline {
             hidden: HiddenColumns::new(context, Arc::clone(&store)),
             keys: KeyGuard::new(context),
             held: None,
+            vanished: vanished::VanishedValues::default(),
             sender: Sender::new(producer, context.telemetry.clone(), context.losses.clone()),
             slot_guard: SlotGuard::new(&context.connector),
             batch: BatchEnd::default(),
@@ -231,6 +234,12 @@ impl Pipeline {
             self.record_builder.count(&event);
             if details.has_unread_value {
                 self.mark_unread_value(&event);
+            }
+            if details.has_vanished_value
+                && let Event::Change(change) = &event
+            {
+                self.vanished
+                    .on_change(change.relation.oid, &self.sender.losses);
             }
             let item = match event {
                 Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms())? => {

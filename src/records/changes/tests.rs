@@ -173,6 +173,7 @@ fn the_template_writes_what_the_envelope_writes() {
                 deleted: Some(old),
                 stream: None,
                 has_unread_value: false,
+                has_vanished_value: false,
                 previous_commit: Lsn::new(random.u64(..3)),
                 origin: (random.u8(..10) == 0).then_some(&origin),
                 snapshot: is_read.then_some(SnapshotRow {

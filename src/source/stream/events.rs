@@ -440,7 +440,7 @@ impl Source {
         match completion {
             Completion::Unaffected => {}
             Completion::Waiting => return Ok(Handled::WaitingForCatalog),
-            Completion::Completed | Completion::Unread => {
+            Completion::Completed | Completion::Unread | Completion::Gone => {
                 return self.handle_change(relation, start, message, new, |change| {
                     EventParts::CompletedInsert(change, completion)
                 });
@@ -475,7 +475,7 @@ impl Source {
         match completion {
             Completion::Unaffected => {}
             Completion::Waiting => return Ok(Handled::WaitingForCatalog),
-            Completion::Completed | Completion::Unread => {
+            Completion::Completed | Completion::Unread | Completion::Gone => {
                 return self.handle_change(relation, start, message, new, |change| {
                     EventParts::CompletedUpdate(change, old, completion)
                 });

@@ -116,6 +116,11 @@ impl Source {
                 EventParts::CompletedInsert(_, Completion::Unread)
                     | EventParts::CompletedUpdate(_, _, Completion::Unread)
             ),
+            has_vanished_value: matches!(
+                parts,
+                EventParts::CompletedInsert(_, Completion::Gone)
+                    | EventParts::CompletedUpdate(_, _, Completion::Gone)
+            ),
         }
     }
 

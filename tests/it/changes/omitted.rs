@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ORDERS, connector, json, scene, scene_on, summary, tail, topic};
+use crate::support::command::run_files;
 use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost};
 
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
@@ -54,6 +55,42 @@ fn a_backlog_gets_its_values_unless_a_delete_follows() {
     assert_eq!(after(&records[0])["weights"][999], 1.0);
     assert_eq!(after(&records[1])["note"], PLACEHOLDER);
     assert_eq!(after(&records[6])["note"], note("3"));
+    walpost.stop();
+}
+
+#[test]
+fn a_vanished_value_that_no_delete_follows_warns_until_it_is_dismissed() {
+    let mut scene = scene("omitted");
+    let connector = with_backlog(&mut scene).set("skipped.operations", "d,t");
+    let worker = scene.worker();
+    run_files(&["check"], &worker, &[&connector])
+        .says(&["its last record lacks", "REPLICA IDENTITY FULL"]);
+    scene.sql("update orders set n = 1 where id = 1; delete from orders where id = 1");
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    walpost.wait_complaint(&["toast_value_omitted", "public.orders"]);
+    assert_eq!(
+        after(&tail(&scene, "orders").exactly(1)[0])["note"],
+        PLACEHOLDER
+    );
+    walpost.stop();
+
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    let verdict = walpost.get("/status").json()["verdict"].take();
+    assert_eq!(verdict["level"], "attention", "{verdict}");
+    assert!(
+        verdict.to_string().contains("may lack a large value"),
+        "{verdict}"
+    );
+    let url = format!("127.0.0.1:{}", walpost.port());
+    run_files(
+        &["verify", "--dismiss", "--url", &url],
+        &worker,
+        &[&connector],
+    )
+    .expect(0);
+    let status = walpost.get("/status").json().to_string();
+    assert!(!status.contains("may lack a large value"), "{status}");
     walpost.stop();
 }
 

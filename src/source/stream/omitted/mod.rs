@@ -5,6 +5,7 @@
 //!
 //! A query sees at least the update's transaction. If it sees a newer value, or no row, a later change of that key
 //! follows in the stream. So a value may be newer than its event, but the last record of a key is right.
+//! `publish/pipeline/vanished` covers the tables whose rows can go without a published delete.
 //!
 //! An update that brings its row into a row filter arrives as an insert, and omits the same values.
 //!
@@ -81,7 +82,7 @@ struct StreamedTable {
 /// What to do with an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Completion {
-    /// Yield it as it is: it lacks nothing, or its row is gone.
+    /// Yield it as it is: it lacks nothing.
     Unaffected,
     /// Handle it again when its row was read.
     Waiting,
@@ -89,6 +90,8 @@ pub(super) enum Completion {
     Completed,
     /// The same, but that row still lacks a value.
     Unread,
+    /// The same, but the values no longer exist, because the table has no such row.
+    Gone,
 }
 
 impl OmittedValues {
@@ -346,7 +349,10 @@ impl Source {
             return Ok(Completion::Waiting);
         };
         let values = match answer {
-            Answer::Gone => return Ok(Completion::Unaffected),
+            Answer::Gone => {
+                self.omitted.row = completed(self.tuple(message, new), &lacking, None);
+                return Ok(Completion::Gone);
+            }
             Answer::Row(values) => Some(values),
             Answer::RowBeforeCommit(values)
                 if self.omitted.is_untouched(oid, commit.xid, &lacking) =>
