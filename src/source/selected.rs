@@ -6,7 +6,7 @@ use super::change_events::publication::{by_partition, is_left_out, takes_every_t
 use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
 use crate::common::error::Failure;
-use crate::config::SourceConnector;
+use crate::config::{Autocreate, SourceConnector};
 
 pub(crate) struct SelectedTables<'c> {
     connector: &'c SourceConnector,
@@ -63,6 +63,7 @@ impl<'c> SelectedTables<'c> {
             return true;
         }
         let is_wanted = publication.name.is_empty()
+            || connector.publication.autocreate == Autocreate::Filtered
             || takes_every_table(connector, publication)
             || (connector.tables.has_lists() && !connector.publication.tolerate_mismatch);
         is_wanted && !is_left_out(connector, table)
