@@ -51,7 +51,7 @@ fn no_message_advises_a_full_identity_beside_a_column_list() {
         assert!(!refused.text().contains(FULL), "{refused:#?}");
     }
 
-    let connector = connector(&scene);
+    let connector = super::with_placeholder(connector(&scene));
     let mut walpost = start(&scene, &connector);
     scene.sql("update orders set note = 'new'");
     walpost.expect_exit(4, &["weights", "dropping NOT NULL", COLUMN_LIST]);

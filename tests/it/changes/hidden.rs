@@ -606,7 +606,7 @@ fn an_outbox_publishes_a_partition_that_came_and_went() {
 fn check_advises_no_full_identity_beside_a_column_list() {
     let mut scene = Scene::bare("no_full", Postgres::at_least(15, &[]), Kafka::shared());
     scene.sql("create table orders (id int primary key, note text, ssn text)");
-    let connector = connector(&scene);
+    let connector = super::with_placeholder(connector(&scene));
     let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]).expect(0);
     check(&scene).warns(&["REPLICA IDENTITY FULL"]);
     scene.sql("create publication others for table orders (id, note)");

@@ -162,7 +162,12 @@ fn swapped_keys_of_a_partitioned_table_end_with_their_own_values_exactly_once() 
 #[test]
 fn a_column_that_has_taken_the_name_is_not_read_and_a_snapshot_corrects_the_key() {
     let mut scene = scene("omitted");
-    let connector = with_backlog(&mut scene).set("migration.strategy", "snapshot");
+    let connector = with_backlog(&mut scene);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    walpost.stop();
+    // `no_data` would rule out the automatic snapshot.
+    let connector = connector.without("snapshot.mode");
     scene.sql("update orders set n = 1 where id = 1");
     scene.sql("alter table orders drop note; alter table orders rename secret to note");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();

@@ -542,7 +542,7 @@ fn an_include_list_must_match_and_skipped_updates_hide_key_changes() {
 fn only_a_routed_table_gets_the_routers_checks() {
     let mut scene = scene("mixed");
     scene.sql("create table outbox (id uuid primary key, aggregatetype text, aggregateid text)");
-    let connector = (scene.connector())
+    let connector = super::with_placeholder(scene.connector())
         .set("change.events", "true")
         .set("table.include.list", "public.orders,public.outbox")
         .set("predicates", "outbox")
