@@ -425,14 +425,18 @@ fn a_marker_that_no_row_has_is_asked_about() {
 fn what_cannot_be_compared_is_not_proven_and_other_changes_are_named() {
     let mut scene = with_table(
         fresh(),
-        r#"create table outbox (id serial primary key, key text, payload jsonb default '{}', headers jsonb, sent bool);
+        r#"create table outbox (id serial primary key, key text default 'k', payload jsonb default '{}', headers jsonb, sent bool);
            insert into outbox select n, key, payload::jsonb, '{"id": "theirs"}', true from events"#,
     );
-    install(&scene, &[]).expect(0).says(&[
+    let installed = install(&scene, &[]).expect(0).says(&[
         "not proven: the topics have no records",
         "the header id in headers is replaced",
-        "NULL in payload is sent as the column's default, so a tombstone",
+        "NULL in key is sent as the column's default",
     ]);
+    assert!(
+        !installed.unwrapped().contains("NULL in payload"),
+        "{installed:#?}"
+    );
     relay(&mut scene, "select key, payload, '{}' from events");
     walpost(&scene, &["check"])
         .expect(0)

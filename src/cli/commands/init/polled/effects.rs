@@ -44,17 +44,12 @@ pub(super) async fn warn(
             ));
         }
     }
-    // The router reads no default of a bytea column.
+    // The router reads a default only for the id and the key, and none of a bytea column.
     let has_default = |it: &&Column| it.nullable && it.default.is_some() && it.kind != Kind::Bytes;
-    for column in layout.record_columns().filter(has_default) {
-        let tombstone = if column.name == layout.payload.name {
-            ", so a tombstone gets a value"
-        } else {
-            ""
-        };
+    for column in std::iter::once(id).chain(layout.key).filter(has_default) {
         questions.advise(
             format!(
-                "an explicit NULL in {} is sent as the column's default{tombstone}",
+                "an explicit NULL in {} is sent as the column's default",
                 column.name
             ),
             "Drop the default if the application inserts NULL.",
