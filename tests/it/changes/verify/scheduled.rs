@@ -4,8 +4,9 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::{io, thread};
 
 use super::Site;
+use crate::changes::{json, tail};
 use crate::support::command::run_files;
-use crate::support::{Walpost, wait};
+use crate::support::{Walpost, consumer, wait};
 
 /// Passes one connection to each of `ports` in turn, and returns its own port.
 fn load_balancer(ports: [u16; 3]) -> u16 {
@@ -41,7 +42,11 @@ fn differences_raise_the_level_of_the_active_process_behind_a_load_balancer() {
     let mut site = Site::new("scheduled", "insert into orders values (1, 'a')", |it| it);
     let mut standby = Walpost::start(&site.worker, &[&site.connector]).allowing_any_warning();
     standby.wait_ready();
-    site.hide("update orders set note = 'b'");
+    // The connector's periodic check would alert by itself after an altered publication.
+    let mut stale = json(&tail(&site.scene, "orders").exactly(1)[0].value);
+    stale["after"]["note"] = "b".into();
+    let (bootstrap, topic) = (site.scene.kafka.bootstrap(), site.topic("orders"));
+    consumer::write(&bootstrap, &topic, r#"{"id":1}"#, &*stale.to_string());
     let verify = |port: u16| {
         let url = format!("127.0.0.1:{port}");
         run_files(&["verify", "--url", &url], &site.worker, &[&site.connector]).expect(3)
