@@ -72,6 +72,8 @@ fn keys_stay_in_their_partitions_when_their_topic_grows() {
         let confirmation = format!("{topic}:5 to partitioning.confirmed");
         assert!(note["next_step"].as_str().unwrap().contains(&confirmation));
         site.walpost.stop();
+        // By default, the new topic gets its snapshot.
+        site.connector = site.connector.clone().without("migration.strategy");
         for step in Step::listed_in(&note) {
             let (property, value) = step.text.split_once('=').unwrap();
             site.connector = site.connector.clone().set(property, value);
