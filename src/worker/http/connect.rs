@@ -3,11 +3,8 @@
 
 use std::time::Duration;
 
-use axum::body::{Bytes, HttpBody as _};
-use axum::extract::rejection::{BytesRejection, PathRejection};
-use axum::extract::{
-    DefaultBodyLimit, FromRequest, FromRequestParts, Path, RawQuery, Request, State,
-};
+use axum::extract::rejection::PathRejection;
+use axum::extract::{FromRequestParts, Path, RawQuery, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
@@ -21,15 +18,10 @@ use tokio::time::timeout;
 
 use super::access::{self, AccessPolicy, MayWrite, SecretAccess};
 use super::listeners::ListenerInfo;
+use super::request_body::{Body, BodyLimit};
 use super::{bodies, error, letters, missing, not_found, page, snapshots, startup, worker};
 use crate::config::{Properties, Writers};
 use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, TaskId, TaskStatus};
-
-/// The size limit of a request body, which exceeds any realistic connector configuration.
-const BODY_BYTES_MAX: usize = 1024 * 1024;
-
-/// The limit for offsets, which grow with the tables and are sent back as they were read.
-const OFFSETS_BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The time limit of a request handler. It is shorter than the connection timeout, so that the
 /// client receives an error response.
@@ -69,7 +61,7 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
             get(offsets)
                 .patch(alter_offsets)
                 .delete(reset_offsets)
-                .layer(DefaultBodyLimit::max(OFFSETS_BODY_BYTES_MAX)),
+                .layer(Extension(BodyLimit::OFFSETS)),
         )
         .merge(letters::routes())
         .merge(missing::routes())
@@ -81,7 +73,6 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
             startup::hold_request,
         ))
         .route_layer(middleware::from_fn_with_state(policy, access::guard))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(herder)
 }
 
@@ -149,32 +140,6 @@ impl<S: Send + Sync> FromRequestParts<S> for BaseUrl {
         let host = parts.headers.get(header::HOST);
         let host = host.and_then(|host| host.to_str().ok());
         Ok(BaseUrl(format!("{scheme}://{}", host.unwrap_or_default())))
-    }
-}
-
-/// Extracts the unparsed request body, and responds with HTTP 415 if its content type is not JSON.
-pub(super) struct Body(pub(super) Bytes);
-
-impl<S: Send + Sync> FromRequest<S> for Body {
-    type Rejection = Response;
-
-    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
-        let sent = request.headers().get(header::CONTENT_TYPE);
-        let is_json = match sent {
-            Some(sent) => {
-                let sent = sent.as_bytes().to_ascii_lowercase();
-                sent.starts_with(b"application/json")
-            }
-            // An empty body needs no content type; the handler decides whether it is valid.
-            None => request.body().size_hint().exact() == Some(0),
-        };
-        if !is_json {
-            let code = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-            return Err(error(code, "HTTP 415 Unsupported Media Type"));
-        }
-        let read = Bytes::from_request(request, state).await;
-        read.map(Body)
-            .map_err(|rejection: BytesRejection| error(rejection.status(), &rejection.body_text()))
     }
 }
 

@@ -8,7 +8,8 @@ use axum::{Extension, Json, Router};
 use serde_json::json;
 
 use super::bodies;
-use super::connect::{Answer, Body, PathParams};
+use super::connect::{Answer, PathParams};
+use super::request_body::Body;
 use super::users::AuthenticatedUser;
 use crate::worker::herder::{Herder, LetterAction, Refusal, WaitingLetters};
 

@@ -8,10 +8,11 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
-use super::connect::{Answer, Body, PathParams};
+use super::connect::{Answer, PathParams};
 use super::gather::connector_figures;
 use super::letters::{in_progress, requester};
 use super::peers::Peers;
+use super::request_body::Body;
 use super::users::AuthenticatedUser;
 use crate::worker::herder::{Herder, Refusal};
 

@@ -12,6 +12,7 @@ mod missing;
 mod page;
 mod peers;
 mod probe;
+mod request_body;
 pub(crate) mod snapshot_bodies;
 mod snapshots;
 mod startup;

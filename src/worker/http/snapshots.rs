@@ -8,10 +8,11 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::value::RawValue;
 
-use super::connect::{Answer, Body, PathParams, Query, encoded};
+use super::connect::{Answer, PathParams, Query, encoded};
 use super::gather::connector_figures;
 use super::letters::requester;
 use super::peers::Peers;
+use super::request_body::Body;
 use super::snapshot_bodies::{
     Clearance, Cleared, InvalidKey, KeyLookup, Listing, OldKeysRequest, Receipt, RemainingMarks,
     Selection,

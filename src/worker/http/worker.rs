@@ -9,8 +9,9 @@ use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
 use super::access::{MayWrite, SecretAccess};
-use super::connect::{Answer, Body, PathParams, Query};
+use super::connect::{Answer, PathParams, Query};
 use super::peers::Peers;
+use super::request_body::Body;
 use super::{bodies, page};
 use crate::config::{Field, Plugin, Validation, plugins};
 use crate::observability::{Health, Logger, loggers, set_logger};

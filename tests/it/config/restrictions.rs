@@ -389,8 +389,22 @@ fn the_rest_api_obeys_the_worker() {
     );
     let padded = |size: usize| format!("{{{}}}", " ".repeat(size - 2));
     assert_eq!(put("/connectors/a/config", &padded(1 << 20)).status, 400);
-    let above = padded((1 << 20) + 1);
-    assert_eq!(put("/connectors/a/config", &above).status, 413);
+    // The socket's buffers cannot hold the rest of the second body.
+    for (method, path, size, limit) in [
+        ("PUT", "/connectors/a/config", (1 << 20) + 1, "of 1 MiB"),
+        ("PUT", "/connectors/a/config", 16 << 20, "of 1 MiB"),
+        (
+            "PATCH",
+            "/connectors/a/offsets",
+            (16 << 20) + 1,
+            "of 16 MiB",
+        ),
+    ] {
+        let headers = [("Content-Type", "application/json")];
+        let answer = http::send(port, method, path, &headers, &padded(size)).unwrap();
+        assert_eq!(answer.status, 413);
+        assert!(answer.body.contains(limit), "{}", answer.body);
+    }
     assert_eq!(put("/connectors/a/topics/reset", "").status, 403);
     assert_eq!(walpost.get("/connectors/a/topics").status, 403);
     walpost.stop();

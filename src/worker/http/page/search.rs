@@ -19,8 +19,9 @@ use crate::common::text::rfc3339;
 use crate::config::Config;
 use crate::verify::outbox::{EventQuery, Target};
 use crate::worker::herder::{EventSearchResult, Herder};
-use crate::worker::http::connect::{Body, PathParams};
+use crate::worker::http::connect::PathParams;
 use crate::worker::http::error;
+use crate::worker::http::request_body::Body;
 
 /// The maximum number of events that a search result shows, and of Kafka records for each event.
 const SHOWN: usize = 50;
