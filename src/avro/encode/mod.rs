@@ -73,6 +73,8 @@ pub(crate) struct EncodeOptions {
     pub(crate) strict_names: bool,
     /// Confluent's serializers omit the length of top-level bytes.
     pub(crate) unsized_bytes: bool,
+    /// The schema was derived from the value, so each record has its fields in the order of the members.
+    pub(crate) is_derived: bool,
 }
 
 impl Schema {
@@ -180,7 +182,12 @@ impl Encoder<'_> {
         }
         let mut matcher = Matcher::new(datum, members);
         for field in &record.fields {
-            match matcher.find(record, field) {
+            let found = if self.options.is_derived {
+                matcher.find_in_order(record, field)
+            } else {
+                matcher.find(record, field)
+            };
+            match found {
                 Some(index) => self.value(self.schema.get(field.kind), datum.child(index)),
                 None => self.missing(field),
             }
@@ -286,6 +293,20 @@ impl<'d, D: Datum<'d>> Matcher<D> {
             .indexes()
             .find(|index| self.object.key(*index) == field.name)
             .or_else(|| names.find_map(|name| self.find_unclaimed(record, name)))?;
+        self.matched[index] = true;
+        self.next = index + 1;
+        Some(index)
+    }
+
+    /// [`Matcher::find`], which first tries the next member by its adjusted name too. A search for each adjusted
+    /// name would take quadratic time, and a derived record is as wide as the payload.
+    fn find_in_order(&mut self, record: &Record, field: &Field) -> Option<usize> {
+        let index = self.next;
+        let is_next = self.matched.get(index) == Some(&false)
+            && (self.object.key(index) == field.name || self.object.adjusts_to(index, &field.name));
+        if !is_next {
+            return self.find(record, field);
+        }
         self.matched[index] = true;
         self.next = index + 1;
         Some(index)

@@ -1,6 +1,7 @@
 //! What HeaderFrom, ReplaceField, ExtractField and SetSchemaMetadata do to a struct.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::cache::SchemaCache;
@@ -9,7 +10,7 @@ use crate::config::{FieldAction, FieldTransform};
 use crate::records::draft::{DraftHeader, Part};
 use crate::records::names::adjusts_to;
 use crate::records::problem::RowProblem;
-use crate::records::schema::{Kind, Schema};
+use crate::records::schema::{Field, Kind, Schema};
 use crate::records::value::{Struct, Value};
 use crate::records::{document, value};
 
@@ -131,24 +132,45 @@ impl FieldTransform {
         }
     }
 
-    /// The layout of ReplaceField.
+    /// The layout of ReplaceField. An expanded payload can have any number of fields, so only a renamed one is
+    /// searched for.
     fn replaced(&self, schema: &Schema) -> Result<Layout, RowProblem> {
+        let renames: Vec<(&str, &str)> = self
+            .renames()
+            .iter()
+            .map(|(old, new)| (own_name(schema, old), new.as_str()))
+            .collect();
         let mut fields = Vec::new();
         let mut positions = Vec::new();
-        for field in schema
-            .fields()
-            .iter()
-            .filter(|field| self.keeps(schema, &field.name))
-        {
-            let name = self.renamed(schema, &field.name).unwrap_or(&field.name);
-            structs::add_field(self.label(), &mut fields, name, Arc::clone(&field.schema))?;
+        let mut names = HashSet::with_capacity(schema.fields().len());
+        let mut is_taken = vec![false; schema.fields().len()];
+        for (own_position, field) in schema.fields().iter().enumerate() {
+            let old_name: &str = &field.name;
+            if !self.keeps(schema, old_name) {
+                continue;
+            }
+            let rename = renames.iter().find(|(old, _)| *old == old_name);
+            let name = rename.map_or(old_name, |(_, new)| *new);
+            if !names.insert(name) {
+                return Err(structs::repeated_name(self.label(), name));
+            }
             // Looked up by the way back, even when no rename led here.
-            let at = self.position(schema, self.name_before(name))?;
-            if positions.contains(&at) {
+            let source = self.name_before(name);
+            let at = if source == old_name {
+                own_position
+            } else {
+                self.position(schema, source)?
+            };
+            if is_taken[at] {
                 let reason = "ReplaceField renames one field twice";
                 return Err(RowProblem::column(name, reason));
             }
+            is_taken[at] = true;
             positions.push(at);
+            fields.push(Field {
+                name: name.into(),
+                schema: Arc::clone(&field.schema),
+            });
         }
         let schema = Arc::new(structs::with_fields(schema, fields));
         Ok(Layout { schema, positions })
@@ -183,14 +205,6 @@ impl FieldTransform {
         }
     }
 
-    fn renamed(&self, schema: &Schema, name: &str) -> Option<&str> {
-        let rename = self
-            .renames()
-            .iter()
-            .find(|(old, _)| own_name(schema, old) == name);
-        rename.map(|(_, new)| new.as_str())
-    }
-
     fn name_before<'n>(&'n self, name: &'n str) -> &'n str {
         let rename = self.renames().iter().find(|(_, new)| new == name);
         rename.map_or(name, |(old, _)| old)
@@ -222,7 +236,6 @@ fn is_listed(schema: &Schema, key: &str, list: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::schema::Field;
 
     fn pair() -> Part<'static> {
         let field = |name: &str, schema: Schema| Field {

@@ -52,8 +52,7 @@ pub(super) fn add_field(
     schema: Arc<Schema>,
 ) -> Result<(), RowProblem> {
     if fields.iter().any(|field| *field.name == *name) {
-        let reason = format!("{transform} gives this name to two fields");
-        return Err(RowProblem::column(name, reason));
+        return Err(repeated_name(transform, name));
     }
     let name = name.into();
     fields.push(Field { name, schema });
@@ -114,6 +113,10 @@ pub(super) fn not_a_struct(transform: &str, value: &Value<'_>) -> RowProblem {
         ),
         _ => format!("{transform} requires a struct"),
     })
+}
+
+pub(super) fn repeated_name(transform: &str, name: &str) -> RowProblem {
+    RowProblem::column(name, format!("{transform} gives this name to two fields"))
 }
 
 pub(super) fn no_such_field(transform: &str, name: &str) -> RowProblem {

@@ -395,6 +395,7 @@ impl Writer {
         let encoding = EncodeOptions {
             strict_names: options.strict,
             unsized_bytes: options.api == RegistryApi::Confluent,
+            is_derived: !options.uses_registered_schema(),
         };
         let mut losses = target.encode(Source::new(options, schema, value), encoding, &mut bytes);
         if failure == FailureMode::Fail {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{datum, names};
 use crate::config::{AvroConverter, RegistryApi};
+use crate::records::convert::schema_text;
 use crate::records::java::{self, put};
 use crate::records::json::write_string;
 use crate::records::schema::{Field, Kind, Schema};
@@ -24,7 +25,7 @@ pub(super) fn derive(options: &AvroConverter, schema: &Schema) -> Result<String,
         options,
         out: String::new(),
         defined: HashMap::new(),
-        unnamed: Vec::new(),
+        unnamed: HashMap::new(),
         depth: 0,
     };
     // Apicurio's converter takes the schema from the record, which drops the union around it.
@@ -40,7 +41,8 @@ struct Printer<'s> {
     options: &'s AvroConverter,
     out: String,
     defined: HashMap<String, &'s [Field]>,
-    unnamed: Vec<&'s [Field]>,
+    /// The numbers of the structs without a name, by the text of their fields.
+    unnamed: HashMap<String, usize>,
     depth: usize,
 }
 
@@ -184,15 +186,10 @@ impl<'s> Printer<'s> {
             .ok_or(INVALID_NAME)
     }
 
-    fn default_name(&mut self, fields: &'s [Field]) -> String {
-        let index = self
-            .unnamed
-            .iter()
-            .position(|known| *known == fields)
-            .unwrap_or_else(|| {
-                self.unnamed.push(fields);
-                self.unnamed.len() - 1
-            });
+    fn default_name(&mut self, fields: &[Field]) -> String {
+        let identity = schema_text(&Schema::new(Kind::Struct(fields.to_vec())), false);
+        let next = self.unnamed.len();
+        let index = *self.unnamed.entry(identity).or_insert(next);
         match index {
             0 => names::UNNAMED.to_owned(),
             _ => format!("{}{}", names::UNNAMED, index + 1),
