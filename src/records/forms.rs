@@ -6,7 +6,8 @@
 //! always goes first, and only it defines the envelopes of later events.
 //!
 //! A form that loses a value counts as poison too, unless the [`Target`] tolerates that. A converter that writes no
-//! schema then gets the exact form.
+//! schema then gets the exact form. The same holds for a form that would add too much to its document
+//! (`expand/budget.rs`). The exact form adds nothing.
 
 use super::Conversion;
 use super::convert::avro::{AvroWriters, Fallback};
@@ -70,7 +71,11 @@ impl<P: Fn(RowProblem) -> Poison> Output<'_, P> {
                     Target::Schema => usize::MAX,
                     _ => max_record_bytes(self.connector),
                 };
-                self.write_either(deep(), max_bytes, || shallow, target)
+                match deep() {
+                    // The shallow form is poison too, but this problem says why its values cannot be kept.
+                    Err(problem) if is_altered && target == Target::Schema => Err(problem),
+                    routed => self.write_either(routed, max_bytes, || shallow, target),
+                }
             }
             // The deep form would widen numbers that the exact form keeps.
             (None, Some(_)) if is_altered && target.is_schemaless() => self.write(shallow, target),

@@ -12,6 +12,9 @@ const DEPTH_MAX: usize = 1000;
 const UNINDEXED_MAX: usize = 16;
 /// Jackson's limit on the digits of a number.
 const NUMBER_LENGTH_MAX: usize = 1000;
+/// In a longer text, arrays and objects release their spare capacity. That takes time, but a vector
+/// has room for at least four entries, which can be most of a document's memory.
+const SPARE_CAPACITY_TEXT_MAX: usize = 1 << 20;
 
 /// Bytes that do not stand for themselves: control characters, quote, backslash, and the first
 /// byte of a character above U+FFFF.
@@ -41,6 +44,16 @@ pub(super) fn write_java_string(out: &mut String, text: &str) {
 /// Writes what [`write_java_string`] puts between the quotes.
 pub(super) fn write_java_escaped(out: &mut String, text: &str) {
     write_escaped(out, text, false);
+}
+
+/// At least the bytes that [`write_string`] puts between the quotes.
+pub(super) fn escaped_len_max(text: &str) -> usize {
+    // A character of four bytes grows the most, to two escapes of six.
+    let special = text
+        .bytes()
+        .filter(|byte| SPECIAL[usize::from(*byte)])
+        .count();
+    text.len() + 8 * special
 }
 
 fn quote(out: &mut String, text: &str, escape_pairs: bool) {
@@ -269,7 +282,7 @@ impl<'t> Parser<'t> {
             self.blanks();
             match self.next()? {
                 b',' => {}
-                b'}' => return Ok(Node::Object(members)),
+                b'}' => return Ok(Node::Object(self.compact(members))),
                 _ => return Err(InvalidJson),
             }
         }
@@ -288,10 +301,17 @@ impl<'t> Parser<'t> {
             self.blanks();
             match self.next()? {
                 b',' => {}
-                b']' => return Ok(Node::Array(items)),
+                b']' => return Ok(Node::Array(self.compact(items))),
                 _ => return Err(InvalidJson),
             }
         }
+    }
+
+    fn compact<T>(&self, mut entries: Vec<T>) -> Vec<T> {
+        if self.text.len() > SPARE_CAPACITY_TEXT_MAX {
+            entries.shrink_to_fit();
+        }
+        entries
     }
 
     fn string(&mut self) -> Result<Cow<'t, str>, InvalidJson> {

@@ -19,7 +19,7 @@ use super::columns::{Row, Table};
 use super::computed::{self, Templates};
 use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
-use super::expand::{Expansion, Forms, Inference, LastSchema};
+use super::expand::{Expansion, Forms, Inference, LastSchema, TooLarge};
 use super::problem::RowProblem;
 use super::schema::{Kind, Schema};
 use super::topic::TopicCache;
@@ -306,7 +306,7 @@ pub(super) fn route<'a>(
     }
     headers.push((Cow::Borrowed("id"), id));
     let mut altered = false;
-    let payload = expanded(options, state, payload, forms, &mut altered);
+    let payload = expanded(options, state, payload, forms, &mut altered)?;
     let empty = payload.value.is_blank();
 
     let mut value = envelope(options, roles, state, content, schema_name, payload, forms)?;
@@ -395,26 +395,26 @@ fn expanded<'a>(
     payload: Part<'a>,
     forms: &mut Forms,
     altered: &mut bool,
-) -> Part<'a> {
+) -> Result<Part<'a>, TooLarge> {
     let Some(wanted) = &options.expand else {
-        return payload;
+        return Ok(payload);
     };
     if let Some(schema) = &state.documents {
-        return document::read(Inference::of(wanted), schema, payload);
+        return Ok(document::read(Inference::of(wanted), schema, payload));
     }
     let column = &options.payload;
     let last = &mut state.expanded;
     let (expansion, text) = match payload.value {
         Value::String(Cow::Borrowed(text)) => {
-            let expansion = expand::expand(wanted, column, last, text, forms, altered);
+            let expansion = expand::expand(wanted, column, last, text, forms, altered)?;
             (expansion, Cow::Borrowed(text))
         }
         Value::String(Cow::Owned(text)) => {
             let expansion =
-                expand::expand(wanted, column, last, &text, forms, altered).into_owned();
+                expand::expand(wanted, column, last, &text, forms, altered)?.into_owned();
             (expansion, Cow::Owned(text))
         }
-        value => return Part { value, ..payload },
+        value => return Ok(Part { value, ..payload }),
     };
     let (schema, value) = match expansion {
         Expansion::Unchanged => {
@@ -424,7 +424,7 @@ fn expanded<'a>(
         Expansion::Expanded(schema, value) => (Some(schema), value),
         Expansion::SchemaOnly(schema) => (schema, Value::String(text)),
     };
-    Part { schema, value }
+    Ok(Part { schema, value })
 }
 
 /// The payload itself or, with envelope placements, a struct that holds it.

@@ -3,15 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{Inference, Loss, NotInferable, is_rounded, member_path};
+use super::budget::{Budget, TooLarge};
+use super::search::NameSearch;
+use super::{Inference, Loss, NotInferable, is_rounded, schemas};
 use crate::records::json::Node;
 use crate::records::names;
 use crate::records::schema::{Field, Kind, Schema};
 use crate::records::value::Value;
-
-/// The most fields that all objects of a document may have together. Each object gets the fields of all its
-/// peers, so objects with names of their own would need quadratic memory.
-const FIELDS_MAX: usize = 1_000_000;
 
 /// The deep form, if there is one. `shallow` is the value of the shallow form if that lacks members: the
 /// result then has all of its values and more, and leaves out a member whose types conflict, as it does.
@@ -20,25 +18,31 @@ pub(super) fn expand<'t>(
     path: Option<&str>,
     node: Node<'t>,
     shallow: Option<&Value<'t>>,
+    mut budget: Budget,
     loss: &mut Loss,
-) -> Option<(Arc<Schema>, Value<'t>)> {
-    let mut merger = Merger {
+) -> Result<Option<(Arc<Schema>, Value<'t>)>, TooLarge> {
+    if !matches!(node, Node::Object(_)) {
+        return Ok(None);
+    }
+    let merger = Merger {
         inference,
         omits_conflicts: shallow.is_some(),
-        fields: 0,
     };
-    let schema = merger.schema(path, &[&node]).ok()??;
-    if merger.fields > FIELDS_MAX {
-        return None;
-    }
+    let Ok(Some(mut schema)) = merger.schema(&[&node]) else {
+        return Ok(None);
+    };
+    schemas::name_structs(&mut schema, path, &mut budget)?;
+    budget.count_nulls(&node, &schema)?;
     let widening = Inference {
         widens_numbers: true,
         ..inference
     };
-    let value = widening.document(node, &schema, loss).ok()?;
+    let Ok(value) = widening.document(node, &schema, loss) else {
+        return Ok(None);
+    };
     let is_better =
         shallow.is_none_or(|shallow| contains(&value, shallow) && !contains(shallow, &value));
-    is_better.then_some((schema, value))
+    Ok(is_better.then_some((schema, value)))
 }
 
 /// Whether `whole` has every value of `part` that is not null.
@@ -50,9 +54,10 @@ fn contains<'t>(whole: &Value<'t>, part: &Value<'t>) -> bool {
             pairs.all(|(whole, part)| contains(whole, part))
         }
         (Value::Struct(whole), Value::Struct(part)) => {
+            let mut search = NameSearch::default();
             let mut members = part.members().filter(|(.., value)| **value != Value::Null);
             members.all(|(name, _, value)| {
-                let position = whole.schema.position(name);
+                let position = search.find(whole.schema.fields(), |field| &*field.name, name);
                 let own = position.and_then(|at| whole.values.get(at));
                 own.is_some_and(|own| contains(own, value))
             })
@@ -64,38 +69,28 @@ fn contains<'t>(whole: &Value<'t>, part: &Value<'t>) -> bool {
 struct Merger {
     inference: Inference,
     omits_conflicts: bool,
-    /// See [`FIELDS_MAX`].
-    fields: usize,
 }
 
 impl Merger {
     /// The one schema of all nodes at a path; `None` if they are left out.
-    fn schema(
-        &mut self,
-        path: Option<&str>,
-        nodes: &[&Node<'_>],
-    ) -> Result<Option<Arc<Schema>>, NotInferable> {
+    fn schema(&self, nodes: &[&Node<'_>]) -> Result<Option<Arc<Schema>>, NotInferable> {
         let mut nodes = nodes.to_vec();
         nodes.retain(|node| !matches!(node, Node::Null));
         let kind = match nodes.first() {
             None if self.inference.keeps_nulls() => Kind::Bytes,
             None => return Ok(None),
-            Some(Node::Object(_)) => return self.object(path, &nodes).map(Some),
-            Some(Node::Array(_)) => match self.item(path, &nodes)? {
+            Some(Node::Object(_)) => return self.object(&nodes).map(Some),
+            Some(Node::Array(_)) => match self.item(&nodes)? {
                 Some(item) => Kind::Array(item),
                 None => return Ok(None),
             },
             Some(_) => scalar_kind(&nodes)?,
         };
-        Ok(Some(Arc::new(Schema::optional(kind))))
+        Ok(Some(schemas::optional(kind)))
     }
 
-    /// The schema of the items of all `arrays`. As in the shallow form, an array of arrays has no path.
-    fn item(
-        &mut self,
-        path: Option<&str>,
-        arrays: &[&Node<'_>],
-    ) -> Result<Option<Arc<Schema>>, NotInferable> {
+    /// The schema of the items of all `arrays`.
+    fn item(&self, arrays: &[&Node<'_>]) -> Result<Option<Arc<Schema>>, NotInferable> {
         let mut items: Vec<&Node<'_>> = Vec::new();
         for array in arrays {
             let Node::Array(own) = array else {
@@ -104,19 +99,13 @@ impl Merger {
             items.extend(own);
         }
         if items.is_empty() {
-            let text = || Arc::new(Schema::optional(Kind::String));
+            let text = || schemas::optional(Kind::String);
             return Ok(self.inference.keeps_empty_arrays().then(text));
         }
-        let has_objects = items.iter().any(|item| matches!(item, Node::Object(_)));
-        let schema = self.schema(path.filter(|_| has_objects), &items)?;
-        schema.map(Some).ok_or(NotInferable)
+        self.schema(&items)?.map(Some).ok_or(NotInferable)
     }
 
-    fn object(
-        &mut self,
-        path: Option<&str>,
-        objects: &[&Node<'_>],
-    ) -> Result<Arc<Schema>, NotInferable> {
+    fn object(&self, objects: &[&Node<'_>]) -> Result<Arc<Schema>, NotInferable> {
         let mut by_name: Vec<(String, Vec<&Node<'_>>)> = Vec::new();
         let mut positions = HashMap::new();
         for object in objects {
@@ -137,7 +126,7 @@ impl Merger {
         }
         let mut fields = Vec::with_capacity(by_name.len());
         for (name, nodes) in by_name {
-            match self.schema(Some(&member_path(path, &name)), &nodes) {
+            match self.schema(&nodes) {
                 Ok(Some(schema)) if !name.is_empty() => fields.push(Field {
                     name: name.into(),
                     schema,
@@ -146,11 +135,7 @@ impl Merger {
                 _ => return Err(NotInferable),
             }
         }
-        let added = objects.len().saturating_mul(fields.len());
-        self.fields = self.fields.saturating_add(added);
-        let mut schema = Schema::optional(Kind::Struct(fields));
-        schema.name = path.map(|path| path.to_owned().into());
-        Ok(Arc::new(schema))
+        Ok(schemas::optional(Kind::Struct(fields)))
     }
 }
 

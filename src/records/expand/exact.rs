@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
 
+use super::schemas::optional;
 use super::{Inference, is_rounded};
 use crate::config::EmptyMembers;
 use crate::records::json::{Members, Node};
@@ -14,11 +15,6 @@ const UNTYPED_NAME: &str = "walpost.Untyped";
 
 static UNTYPED: LazyLock<Arc<Schema>> =
     LazyLock::new(|| Arc::new(Schema::logical(Kind::String, UNTYPED_NAME).or_null()));
-static STRING: LazyLock<Arc<Schema>> = LazyLock::new(|| optional(Kind::String));
-static BOOLEAN: LazyLock<Arc<Schema>> = LazyLock::new(|| optional(Kind::Boolean));
-static INT32: LazyLock<Arc<Schema>> = LazyLock::new(|| optional(Kind::Int32));
-static INT64: LazyLock<Arc<Schema>> = LazyLock::new(|| optional(Kind::Int64));
-static FLOAT64: LazyLock<Arc<Schema>> = LazyLock::new(|| optional(Kind::Float64));
 
 pub(super) struct Typed<'t> {
     pub(super) schema: Arc<Schema>,
@@ -42,18 +38,15 @@ pub(super) fn expand(inference: Inference, node: Node<'_>) -> Typed<'_> {
     let (schema, value) = match node {
         Node::Object(members) => return object(inference, members),
         Node::Array(items) => return array(inference, items),
-        Node::Null => (&UNTYPED, Value::Null),
-        Node::String(text) => (&STRING, Value::String(text)),
-        Node::Boolean(value) => (&BOOLEAN, Value::Boolean(value)),
-        Node::Int(number) => (&INT32, Value::Int32(number)),
-        Node::Long(number) => (&INT64, Value::Int64(number)),
-        Node::BigInteger(text) => (&FLOAT64, Value::Json(text)),
-        Node::Double(text) => (&FLOAT64, fraction(text)),
+        Node::Null => (Arc::clone(&UNTYPED), Value::Null),
+        Node::String(text) => (optional(Kind::String), Value::String(text)),
+        Node::Boolean(value) => (optional(Kind::Boolean), Value::Boolean(value)),
+        Node::Int(number) => (optional(Kind::Int32), Value::Int32(number)),
+        Node::Long(number) => (optional(Kind::Int64), Value::Int64(number)),
+        Node::BigInteger(text) => (optional(Kind::Float64), Value::Json(text)),
+        Node::Double(text) => (optional(Kind::Float64), fraction(text)),
     };
-    Typed {
-        schema: Arc::clone(schema),
-        value,
-    }
+    Typed { schema, value }
 }
 
 /// A number that a double holds is spelled as in the other forms.
@@ -93,25 +86,37 @@ fn is_dropped(inference: Inference, member: &Node<'_>) -> bool {
 
 /// Items that are alike keep their type, because a transform may move them to a header that has a schema.
 fn array(inference: Inference, items: Vec<Node<'_>>) -> Typed<'_> {
-    let mut shared: Option<Arc<Schema>> = None;
+    let mut previous: Option<Arc<Schema>> = None;
+    let mut are_alike = true;
     let mut values = Vec::with_capacity(items.len());
     for node in items {
-        let Typed { schema, value } = expand(inference, node);
-        if !matches!(value, Value::Null) {
-            shared = Some(match shared {
-                Some(earlier) if earlier != schema => Arc::clone(&UNTYPED),
-                _ => schema,
-            });
+        let Typed { schema, mut value } = expand(inference, node);
+        if let Some(previous) = &previous
+            && *previous == schema
+        {
+            share_schema(&mut value, previous);
+        } else if !matches!(value, Value::Null) {
+            are_alike &= previous.is_none();
+            previous = Some(schema);
         }
         values.push(value);
     }
-    let item = shared.unwrap_or_else(|| Arc::clone(&UNTYPED));
+    let item = match previous {
+        Some(schema) if are_alike => schema,
+        _ => Arc::clone(&UNTYPED),
+    };
     Typed {
         schema: optional(Kind::Array(item)),
         value: Value::List(values),
     }
 }
 
-fn optional(kind: Kind) -> Arc<Schema> {
-    Arc::new(Schema::optional(kind))
+/// Replaces the schemas of an object with equal ones, which take several times the memory of its values.
+fn share_schema(value: &mut Value<'_>, schema: &Arc<Schema>) {
+    if let Value::Struct(members) = value {
+        members.schema = Arc::clone(schema);
+        for (member, field) in members.values.iter_mut().zip(schema.fields()) {
+            share_schema(member, &field.schema);
+        }
+    }
 }

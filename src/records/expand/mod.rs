@@ -3,14 +3,21 @@
 //!
 //! This file makes the shallow [`Form`] and notes its defects; `records::forms` chooses the form.
 
+mod budget;
 mod deep;
 mod exact;
+mod schemas;
+mod search;
 
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+pub(super) use budget::TooLarge;
 pub(super) use exact::is_untyped;
+
+use budget::Budget;
+use search::NameSearch;
 
 use super::draft::Part;
 use super::json::{Members, Node};
@@ -18,6 +25,7 @@ use super::schema::{Field, Kind, Schema};
 use super::value::{Struct, Value, fits};
 use super::{java, json, names};
 use crate::avro::Digits;
+use crate::common::record::FastMap;
 use crate::config::{Converter, EmptyMembers, Expand, FailureMode, NameAdjustment};
 
 const JSON_SCHEMA: &str = "io.debezium.data.Json";
@@ -81,7 +89,7 @@ pub(super) struct Forms {
     pub(super) defect: Option<Defect>,
     /// A document has another form than the shallow one.
     pub(super) is_reshaped: bool,
-    /// Debezium would lose a value of a document, or would not expand it.
+    /// Debezium would lose a value of a document or would not expand it, or its shallow form is [`TooLarge`].
     pub(super) is_incomplete: bool,
 }
 
@@ -176,7 +184,7 @@ pub(super) fn expand<'t>(
     text: &'t str,
     forms: &mut Forms,
     altered: &mut bool,
-) -> Expansion<'t> {
+) -> Result<Expansion<'t>, TooLarge> {
     let inference = Inference::of(options);
     in_wanted_form(inference, Some(name), last, text, forms, altered)
 }
@@ -188,12 +196,12 @@ pub(super) fn decode(
     text: &str,
     forms: &mut Forms,
     altered: &mut bool,
-) -> Option<Struct<'static>> {
+) -> Result<Option<Struct<'static>>, TooLarge> {
     let inference = Inference::of_messages(nulls);
     let last = &mut LastSchema::default();
-    match in_wanted_form(inference, None, last, text, forms, altered).into_owned() {
-        Expansion::Expanded(_, Value::Struct(members)) => Some(members),
-        _ => None,
+    match in_wanted_form(inference, None, last, text, forms, altered)?.into_owned() {
+        Expansion::Expanded(_, Value::Struct(members)) => Ok(Some(members)),
+        _ => Ok(None),
     }
 }
 
@@ -220,7 +228,7 @@ fn in_wanted_form<'t>(
     text: &'t str,
     forms: &mut Forms,
     altered: &mut bool,
-) -> Expansion<'t> {
+) -> Result<Expansion<'t>, TooLarge> {
     let target = forms.target;
     let mut preparation = Preparation {
         drops_outer_nulls: path.is_none() && !inference.keeps_nulls(),
@@ -233,15 +241,15 @@ fn in_wanted_form<'t>(
     }
     if forms.wanted == Form::Exact {
         if !is_container(text) {
-            return Expansion::Unchanged;
+            return Ok(Expansion::Unchanged);
         }
         let exact = match json::parse_with_long_numbers(text) {
             Ok((node, None)) => exact::expand(inference, preparation.apply(node)),
             _ if is_json(text) => exact::verbatim(text),
-            _ => return Expansion::Unchanged,
+            _ => return Ok(Expansion::Unchanged),
         };
         forms.is_reshaped = true;
-        return Expansion::Expanded(exact.schema, exact.value);
+        return Ok(Expansion::Expanded(exact.schema, exact.value));
     }
     let Some((node, mut loss)) = parse(text) else {
         // The text begins with a blank, or exceeds a limit of the parser.
@@ -253,10 +261,12 @@ fn in_wanted_form<'t>(
                 Target::Text => false,
             };
         }
-        return Expansion::Unchanged;
+        return Ok(Expansion::Unchanged);
     };
     let node = preparation.apply(node);
-    let (shallow, defect) = shallow_form(inference, path, last, node, &mut loss);
+    let budget = Budget::new(text.len());
+    let (shallow, defect) = shallow_form(inference, path, last, node, budget, &mut loss)
+        .inspect_err(|_| forms.is_incomplete = true)?;
     let is_altered = match &shallow {
         Expansion::Expanded(..) => loss.matters(inference, target),
         Expansion::Unchanged => target != Target::Text,
@@ -276,14 +286,16 @@ fn in_wanted_form<'t>(
             _ => None,
         };
         let node = preparation.apply(node);
-        if let Some((schema, value)) = deep::expand(inference, path, node, incomplete, &mut loss) {
+        let budget = Budget::new(text.len());
+        let deep = deep::expand(inference, path, node, incomplete, budget, &mut loss)?;
+        if let Some((schema, value)) = deep {
             forms.is_reshaped = true;
             *altered |= loss.matters(inference, target);
-            return Expansion::Expanded(schema, value);
+            return Ok(Expansion::Expanded(schema, value));
         }
     }
     *altered |= is_altered;
-    shallow
+    Ok(shallow)
 }
 
 /// What happens to a parsed document before it gets a form.
@@ -360,16 +372,22 @@ fn shallow_form<'t>(
     path: Option<&str>,
     last: &mut LastSchema,
     node: Node<'t>,
+    mut budget: Budget,
     loss: &mut Loss,
-) -> (Expansion<'t>, Option<Defect>) {
+) -> Result<(Expansion<'t>, Option<Defect>), TooLarge> {
     let known = last.0.as_ref();
     let mut defect = None;
     let schema = match known.filter(|schema| inference.would_give(&node, schema)) {
         Some(schema) => Arc::clone(schema),
-        None => match inference.schema(path, &node) {
-            Err(NotInferable) => return (Expansion::Unchanged, Some(Defect::NotExpanded)),
-            Ok(None) => return (Expansion::SchemaOnly(None), None),
-            Ok(Some(schema)) => {
+        None => match inference.schema(&node) {
+            Err(NotInferable) => return Ok((Expansion::Unchanged, Some(Defect::NotExpanded))),
+            Ok(None) => return Ok((Expansion::SchemaOnly(None), None)),
+            Ok(Some(mut schema)) => {
+                schemas::name_structs(&mut schema, path, &mut budget)?;
+                // An array at the top stays text.
+                if matches!(node, Node::Object(_)) {
+                    budget.count_nulls(&node, &schema)?;
+                }
                 defect = has_required_object(&schema).then_some(Defect::RequiredObject);
                 Arc::clone(last.0.insert(schema))
             }
@@ -377,12 +395,12 @@ fn shallow_form<'t>(
     };
     let Ok(value) = inference.document(node, &schema, loss) else {
         let text = Expansion::SchemaOnly(Some(schema));
-        return (text, Some(Defect::NotExpanded));
+        return Ok((text, Some(Defect::NotExpanded)));
     };
     if loss.lacks_member {
         defect = Some(Defect::LostMember);
     }
-    (Expansion::Expanded(schema, value), defect)
+    Ok((Expansion::Expanded(schema, value), defect))
 }
 
 /// The document has no Connect schema.
@@ -443,7 +461,11 @@ impl Inference {
         node: Node<'t>,
         altered: &mut bool,
     ) -> Option<Part<'t>> {
-        let schema = self.schema(path, &node).ok()??;
+        let mut schema = self.schema(&node).ok()??;
+        // The size of a member's text is not known.
+        let mut budget = Budget::new(0);
+        schemas::name_structs(&mut schema, path, &mut budget).ok()?;
+        budget.count_nulls(&node, &schema).ok()?;
         let mut loss = Loss::default();
         let value = self.value(node, &schema, &mut loss).ok()?;
         *altered |= loss.is_altered;
@@ -455,7 +477,8 @@ impl Inference {
 
     /// Whether [`Inference::schema`] would give this schema, which was inferred for a node of the
     /// same path; `false` also where that is not easily seen. A path gives the same names every time,
-    /// so they need not be compared.
+    /// so they need not be compared. If it is `true`, no object lacks a field, so the [`Budget`] has
+    /// no nulls to count.
     fn would_give(&self, node: &Node<'_>, schema: &Schema) -> bool {
         schema.optional
             && match (node, &schema.kind) {
@@ -469,14 +492,12 @@ impl Inference {
                     self.keeps_empty_arrays() && item.kind == Kind::String
                 }
                 (Node::Array(items), Kind::Array(item)) => sample(items).is_ok_and(|sample| {
-                    let objects = matches!(sample, Node::Object(_));
-                    let alike = |node: &Node<'_>| {
-                        objects && matches!(node, Node::Null) || self.would_give(node, item)
-                    };
-                    if objects {
-                        items.iter().all(alike)
+                    if matches!(sample, Node::Object(_) | Node::Array(_)) {
+                        items
+                            .iter()
+                            .all(|node| matches!(node, Node::Null) || self.would_give(node, item))
                     } else {
-                        alike(sample)
+                        self.would_give(sample, item)
                     }
                 }),
                 (Node::Object(members), Kind::Struct(fields)) => {
@@ -500,100 +521,99 @@ impl Inference {
             && fields.next().is_none()
     }
 
-    /// `None` for what is left out: a null, an empty array.
-    fn schema(
-        &self,
-        path: Option<&str>,
-        node: &Node<'_>,
-    ) -> Result<Option<Arc<Schema>>, NotInferable> {
-        let scalar = |kind: Kind| Ok(Some(Arc::new(Schema::optional(kind))));
-        match node {
-            Node::String(_) => scalar(Kind::String),
-            Node::Boolean(_) => scalar(Kind::Boolean),
-            Node::Int(_) => scalar(Kind::Int32),
-            Node::Long(_) => scalar(Kind::Int64),
-            Node::Double(_) | Node::BigInteger(_) => scalar(Kind::Float64),
-            Node::Null if self.keeps_nulls() => scalar(Kind::Bytes),
-            Node::Null => Ok(None),
-            Node::Array(items) if items.is_empty() && self.keeps_empty_arrays() => {
-                let item = Arc::new(Schema::optional(Kind::String));
-                scalar(Kind::Array(item))
-            }
-            Node::Array(items) if items.is_empty() => Ok(None),
-            Node::Array(items) => scalar(Kind::Array(self.item_schema(path, items)?)),
-            Node::Object(members) => self.object_schema(path, members).map(Some),
+    /// `None` for what is left out: a null, an empty array. The structs have no names yet.
+    fn schema(&self, node: &Node<'_>) -> Result<Option<Arc<Schema>>, NotInferable> {
+        if !self.keeps(node) {
+            return Ok(None);
         }
+        let kind = match node {
+            Node::String(_) => Kind::String,
+            Node::Boolean(_) => Kind::Boolean,
+            Node::Int(_) => Kind::Int32,
+            Node::Long(_) => Kind::Int64,
+            Node::Double(_) | Node::BigInteger(_) => Kind::Float64,
+            Node::Null => Kind::Bytes,
+            Node::Array(items) if items.is_empty() => Kind::Array(schemas::optional(Kind::String)),
+            Node::Array(items) => Kind::Array(self.item_schema(items)?),
+            Node::Object(members) => Kind::Struct(self.fields(members)?),
+        };
+        Ok(Some(schemas::optional(kind)))
     }
 
-    fn object_schema(
-        &self,
-        path: Option<&str>,
-        members: &[(Cow<'_, str>, Node<'_>)],
-    ) -> Result<Arc<Schema>, NotInferable> {
+    fn fields(&self, members: &[(Cow<'_, str>, Node<'_>)]) -> Result<Vec<Field>, NotInferable> {
         let mut fields: Vec<Field> = Vec::with_capacity(members.len());
         for (name, node) in members {
-            let name = names::field_name(self.field_names, name);
-            let Some(schema) = self.schema(Some(&member_path(path, &name)), node)? else {
+            let Some(schema) = self.schema(node)? else {
                 continue;
+            };
+            let name: Arc<str> = match self.field_names {
+                NameAdjustment::None => Arc::from(&**name),
+                mode => Arc::from(names::field_name(mode, name)),
             };
             if name.is_empty() {
                 return Err(NotInferable);
             }
-            if fields.iter().all(|field| *field.name != *name) {
-                fields.push(Field {
-                    name: name.into(),
-                    schema,
-                });
-            }
+            fields.push(Field { name, schema });
         }
-        let mut schema = Schema::optional(Kind::Struct(fields));
-        schema.name = path.map(|path| path.to_owned().into());
+        // Only an adjustment can give two members one name.
+        if self.field_names != NameAdjustment::None {
+            let mut taken = HashSet::new();
+            fields.retain(|field| taken.insert(Arc::clone(&field.name)));
+        }
+        Ok(fields)
+    }
+
+    /// The schema that all items of an array share.
+    fn item_schema(&self, items: &[Node<'_>]) -> Result<Arc<Schema>, NotInferable> {
+        let sample = sample(items)?;
+        if !matches!(sample, Node::Object(_)) {
+            return self.schema(sample)?.ok_or(NotInferable);
+        }
+        // Java merges them in the order of their addresses; first seen is as good an order.
+        let mut objects = items.iter().filter_map(|item| match item {
+            Node::Object(members) => Some(members),
+            _ => None,
+        });
+        let mut fields = self.fields(objects.next().ok_or(NotInferable)?)?;
+        let mut positions: Option<FastMap<Arc<str>, usize>> = None;
+        for members in objects {
+            let own = self.fields(members)?;
+            if positions.is_none() && own == fields {
+                continue;
+            }
+            let positions = positions.get_or_insert_with(|| {
+                fields
+                    .iter()
+                    .enumerate()
+                    .map(|(at, field)| (Arc::clone(&field.name), at))
+                    .collect()
+            });
+            self.merge(&mut fields, positions, own);
+        }
+        let mut schema = Schema::new(Kind::Struct(fields));
+        // A merged struct is required: Debezium 3.6 forgets to copy that it is optional.
+        schema.optional = positions.is_none();
         Ok(Arc::new(schema))
     }
 
-    /// The schema that all items of an array share. Inside an array of arrays the path is lost.
-    fn item_schema(
+    /// Adds `others` to `fields`. Of two that differ the first stays, unless it only stands for a
+    /// null or for an empty array.
+    fn merge(
         &self,
-        path: Option<&str>,
-        items: &[Node<'_>],
-    ) -> Result<Arc<Schema>, NotInferable> {
-        let sample = sample(items)?;
-        if !matches!(sample, Node::Object(_)) {
-            return self.schema(None, sample)?.ok_or(NotInferable);
-        }
-        let mut distinct: Vec<Arc<Schema>> = Vec::new();
-        for item in items {
-            if let Node::Object(members) = item {
-                let schema = self.object_schema(path, members)?;
-                if !distinct.contains(&schema) {
-                    distinct.push(schema);
-                }
+        fields: &mut Vec<Field>,
+        positions: &mut FastMap<Arc<str>, usize>,
+        others: Vec<Field>,
+    ) {
+        for other in others {
+            let Some(&at) = positions.get(&other.name) else {
+                positions.insert(Arc::clone(&other.name), fields.len());
+                fields.push(other);
+                continue;
+            };
+            if self.stands_in(&fields[at].schema.kind, &other.schema.kind) {
+                fields[at] = other;
             }
         }
-        // Java walks them in the order of their addresses; first seen is as good an order.
-        distinct
-            .into_iter()
-            .reduce(|left, right| self.merge(&left, &right))
-            .ok_or(NotInferable)
-    }
-
-    /// Fields of both; of two that differ the first stays, unless it only stands for a null or for
-    /// an empty array. The result is required: Debezium 3.6 forgets to copy that it is optional.
-    fn merge(&self, left: &Arc<Schema>, right: &Arc<Schema>) -> Arc<Schema> {
-        let mut fields = left.fields().to_vec();
-        for field in right.fields() {
-            match fields.iter_mut().find(|known| known.name == field.name) {
-                None => fields.push(field.clone()),
-                Some(known) => {
-                    if self.stands_in(&known.schema.kind, &field.schema.kind) {
-                        known.schema = Arc::clone(&field.schema);
-                    }
-                }
-            }
-        }
-        let mut merged = Schema::new(Kind::Struct(fields));
-        merged.name.clone_from(&left.name);
-        Arc::new(merged)
     }
 
     /// Whether `known` says less than `other`: what a null and a kept empty array are taken for.
@@ -653,7 +673,8 @@ impl Inference {
                     return Err(DoesNotFit);
                 };
                 let items = items.into_iter().map(|node| self.value(node, item, loss));
-                Value::List(items.collect::<Result<_, _>>()?)
+                // Each item was checked, and `fits` would do so again at every level of nested arrays.
+                return Ok(Value::List(items.collect::<Result<_, _>>()?));
             }
             Node::Object(members) => {
                 return self.object(members, schema, loss);
@@ -677,26 +698,18 @@ impl Inference {
             return Err(DoesNotFit);
         };
         let mut values = Vec::with_capacity(fields.len());
-        let mut next = 0;
+        let mut search = NameSearch::default();
         let mut without_field = members.len();
         for field in fields {
-            // Fields come in the document's order, unless schemas were merged.
-            let is_it = |(name, _): &(Cow<'t, str>, Node<'t>)| **name == *field.name;
-            let found = (next..members.len())
-                .chain(0..next)
-                .find(|&at| members.get(at).is_some_and(is_it));
-            values.push(
-                match found.and_then(|at| members.get_mut(at).zip(Some(at))) {
-                    Some(((_, node), at)) => {
-                        next = at + 1;
-                        without_field -= 1;
-                        loss.nulls_with_fields += usize::from(matches!(node, Node::Null));
-                        // Names of fields are distinct, so nobody asks for it again.
-                        self.value(std::mem::replace(node, Node::Null), &field.schema, loss)?
-                    }
-                    None => Value::Null,
-                },
-            );
+            let Some(at) = search.find(&members, |member| &*member.0, &field.name) else {
+                values.push(Value::Null);
+                continue;
+            };
+            // Names of fields are distinct, so no other field needs this node.
+            let node = std::mem::replace(&mut members[at].1, Node::Null);
+            without_field -= 1;
+            loss.nulls_with_fields += usize::from(matches!(node, Node::Null));
+            values.push(self.value(node, &field.schema, loss)?);
         }
         for (_, left) in &members {
             match left {
@@ -712,13 +725,6 @@ impl Inference {
             schema: Arc::clone(schema),
             values,
         }))
-    }
-}
-
-fn member_path(path: Option<&str>, name: &str) -> String {
-    match path {
-        Some(path) if !path.trim().is_empty() => format!("{path}.{name}"),
-        _ => name.to_owned(),
     }
 }
 

@@ -22,6 +22,7 @@ fn expand<'t>(options: &Expand, name: &str, last: &mut LastSchema, text: &'t str
         &mut Forms::new(Target::Lossy),
         &mut false,
     )
+    .unwrap()
 }
 
 fn schema_text(options: &Expand, text: &str) -> String {
@@ -35,6 +36,15 @@ fn schema_text(options: &Expand, text: &str) -> String {
 fn structs_are_named_by_their_path() {
     let text = schema_text(&options(), "{\"a\": {\"b\": 1}, \"l\": [{\"c\": {}}]}");
     for name in ["payload", "payload.a", "payload.l", "payload.l.c"] {
+        assert!(text.contains(&format!("\"name\":\"{name}\"")), "{text}");
+    }
+}
+
+#[test]
+fn a_path_begins_again_inside_an_array_of_arrays() {
+    let text = schema_text(&options(), r#"{"m": [[{"o": {"p": {}}}]]}"#);
+    assert_eq!(text.matches("\"name\":").count(), 3, "{text}");
+    for name in ["payload", "o", "o.p"] {
         assert!(text.contains(&format!("\"name\":\"{name}\"")), "{text}");
     }
 }
@@ -124,7 +134,8 @@ fn dropped_and_altered_values_are_reported() {
             text,
             &mut Forms::new(Target::Lossy),
             &mut altered,
-        );
+        )
+        .unwrap();
         altered
     };
     assert!(altered(NameAdjustment::Avro, r#"{"order-id": 1}"#));
@@ -158,6 +169,7 @@ fn messages_must_be_objects() {
             &mut Forms::new(Target::Lossy),
             &mut false,
         )
+        .unwrap()
     };
     assert!(decode("{}").is_some());
     for text in ["", "hello", "[]", "[1]", "{\"a\": 1"] {

@@ -12,15 +12,15 @@ use crate::avro::{Digits, Registered, Schema};
 use crate::records::json::{Node, parse_with_long_numbers};
 use crate::records::{Conversion, Form};
 
-type Properties<'p> = &'p [(&'p str, &'p str)];
+pub(super) type Properties<'p> = &'p [(&'p str, &'p str)];
 
 const EXPAND: (&str, &str) = ("transforms.outbox.table.expand.json.payload", "true");
-const JSON: (&str, &str) = (
+pub(super) const JSON: (&str, &str) = (
     "value.converter",
     "org.apache.kafka.connect.json.JsonConverter",
 );
-const NO_SCHEMAS: (&str, &str) = ("value.converter.schemas.enable", "false");
-const AVRO: [(&str, &str); 2] = [
+pub(super) const NO_SCHEMAS: (&str, &str) = ("value.converter.schemas.enable", "false");
+pub(super) const AVRO: [(&str, &str); 2] = [
     ("value.converter", "io.confluent.connect.avro.AvroConverter"),
     ("value.converter.schema.registry.url", "http://localhost:1"),
 ];
@@ -28,7 +28,7 @@ const ENVELOPE: (&str, &str) = (
     "transforms.outbox.table.fields.additional.placement",
     "aggregateid:envelope",
 );
-const WARN: (&str, &str) = ("event.converting.failure.handling.mode", "warn");
+pub(super) const WARN: (&str, &str) = ("event.converting.failure.handling.mode", "warn");
 const VERSION: (&str, &str) = ("transforms.outbox.table.field.event.schema.version", "p");
 
 const OPTIONS: &str = r#"{"items":[{"opt":{"size":"L"}},{"opt":{"color":"red"}}]}"#;
@@ -40,14 +40,14 @@ const DOUBLE_PRICES: &str = r#"{"items":[{"price":9.99},{"price":10.0}]}"#;
 const UNINFERABLE: &str =
     r#"{"roles":[],"nickname":null,"amount":1.000000000000000001,"prices":[10,9.99]}"#;
 
-struct Source {
+pub(super) struct Source {
     builder: RecordBuilder,
     /// The registry rejects the schemas that contain this text.
     rejected: &'static str,
 }
 
 impl Source {
-    fn new(properties: Properties<'_>) -> Self {
+    pub(super) fn new(properties: Properties<'_>) -> Self {
         let mut builder = builder(&[&[EXPAND], properties].concat());
         builder.bind(&relation(), &facts()).unwrap();
         Self {
@@ -57,7 +57,7 @@ impl Source {
     }
 
     /// The record's value, or why the row is poison. An Avro value is followed by its schema.
-    fn value(&mut self, payload: &str) -> Result<String, String> {
+    pub(super) fn value(&mut self, payload: &str) -> Result<String, String> {
         self.value_in(None, payload)
     }
 
@@ -69,7 +69,7 @@ impl Source {
         self.item(form, &item)
     }
 
-    fn item(&mut self, form: Option<Form>, item: &Item<'_>) -> Result<String, String> {
+    pub(super) fn item(&mut self, form: Option<Form>, item: &Item<'_>) -> Result<String, String> {
         // Each event asks the registry, which is what reveals its schema.
         self.builder.avro = super::super::AvroWriters::new(&self.builder.connector);
         let converted = self.builder.convert_with(item, form, 0);
@@ -117,7 +117,7 @@ fn lossy(value: &str) -> (String, bool) {
 }
 
 /// The payload of JSON with a schema.
-fn payload_of(value: &str) -> &str {
+pub(super) fn payload_of(value: &str) -> &str {
     let (_, payload) = value.rsplit_once(r#"},"payload":"#).unwrap();
     payload.strip_suffix('}').unwrap()
 }

@@ -2,6 +2,7 @@
 
 mod avro;
 mod forms;
+mod large_documents;
 
 use std::borrow::Cow;
 use std::sync::Arc;

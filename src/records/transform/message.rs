@@ -46,13 +46,11 @@ pub(super) fn decode(
     })?;
     let emitted = payload_as_text.then(|| emitted::decode(text)).flatten();
     let mut altered = false;
-    let members = emitted.or_else(|| {
-        if registered {
-            document::of_message(nulls, text)
-        } else {
-            expand::decode(nulls, text, forms, &mut altered)
-        }
-    });
+    let members = match emitted {
+        Some(members) => Some(members),
+        None if registered => document::of_message(nulls, text),
+        None => expand::decode(nulls, text, forms, &mut altered)?,
+    };
     let members = members.ok_or_else(|| {
         RowProblem::new(
             "the content of the logical message is not a JSON object with an inferable Connect schema",
@@ -76,7 +74,10 @@ pub(in crate::records) fn subject(chain: &[Transform], content: &[u8]) -> Subjec
     let content = String::from_utf8_lossy(content);
     let document = decodes.and_then(|nulls| {
         emitted::decode(&content)
-            .or_else(|| expand::decode(nulls, &content, &mut Forms::new(Target::Lossy), &mut false))
+            .or_else(|| {
+                let forms = &mut Forms::new(Target::Lossy);
+                expand::decode(nulls, &content, forms, &mut false).ok()?
+            })
             .or_else(|| document::of_message(nulls, &content))
     });
     let (Some(document), Some(options)) = (document, routers(chain).next()) else {
