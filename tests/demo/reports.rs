@@ -32,7 +32,7 @@ impl Reports {
         client.batch_execute(&file("inbox.sql")).unwrap();
         client
             .batch_execute(
-                "create table order_view (id bigint primary key, item text);
+                "create table order_view (id bigint primary key, item text not null);
                  grant select, insert, update, delete on all tables in schema public to walpost",
             )
             .unwrap();

@@ -28,7 +28,8 @@ const VIA_ROOT: &str = " WITH (publish_via_partition_root = true)";
 /// The sample's read model.
 const READ_MODEL: &str = "\
 -- The read model: one row for each order. The sink writes it by its apply.statement.
-CREATE TABLE IF NOT EXISTS order_view (id text PRIMARY KEY, state text);
+-- NOT NULL stops the sink at an event without a state, which would otherwise erase the order's state.
+CREATE TABLE IF NOT EXISTS order_view (id text PRIMARY KEY, state text NOT NULL);
 ";
 
 /// The files as they stand, for whoever runs them by himself.
