@@ -7,7 +7,7 @@ use crate::support::scene::file;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
 
 /// The contents of the code blocks between `heading` and the next heading.
-fn code_blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
+pub(super) fn code_blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
     let page = read(page);
     let (_, rest) = page.split_once(&format!("# {heading}\n")).unwrap();
     let section = rest.split("\n#").next().unwrap();
@@ -56,7 +56,7 @@ fn an_outbox_event_gets_cloudevents_headers() {
     walpost.stop();
 }
 
-fn wait_for_equal_copy(scene: &mut Scene, after: &str) {
+pub(super) fn wait_for_equal_copy(scene: &mut Scene, after: &str) {
     const DIFFERENCES: &str = "SELECT count(*) FROM (
         (TABLE customers EXCEPT TABLE customers_copy)
         UNION ALL (TABLE customers_copy EXCEPT TABLE customers)) differences";
@@ -66,8 +66,8 @@ fn wait_for_equal_copy(scene: &mut Scene, after: &str) {
 
 #[test]
 fn a_sink_copies_a_table_from_change_events() {
-    let [set_identity, create_copy, statement] =
-        code_blocks::<3>("docs/sink-reference.md", "Copy a table from change events");
+    let [set_identity, create_copy, functions, statement] =
+        code_blocks::<4>("docs/sink-reference.md", "Copy a table from change events");
     let mut scene = Scene::bare("copy", Postgres::shared(), Kafka::shared());
     // Without compression, Ann's email address is a TOAST value.
     scene.sql(
@@ -77,6 +77,7 @@ fn a_sink_copies_a_table_from_change_events() {
     );
     scene.sql(&file("inbox.sql"));
     scene.sql(&create_copy);
+    scene.sql(&functions);
     let topic = changes::topic(&scene, "customers");
     scene.kafka.create_topic(&topic, 1, &[]);
     let source = changes::connector(&scene).set("table.include.list", "public.customers");
