@@ -15,6 +15,7 @@ mod recipes;
 pub(crate) mod references;
 pub(crate) mod samples;
 mod screenshots;
+mod statements;
 mod vocabulary;
 mod web_ui;
 
@@ -30,6 +31,12 @@ fn root() -> &'static Path {
 /// The text of a file, by absolute path or relative to the repository.
 pub(crate) fn read(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(root().join(path)).unwrap()).into_owned()
+}
+
+/// The statement in the file at `path` that creates `table`.
+pub(crate) fn create_table(path: &str, table: &str) -> String {
+    let pattern = format!(r"(?i)(create table (?:if not exists )?{table} \([^)]*\))");
+    captures(&Regex::new(&pattern).unwrap(), &read(path))[0].to_owned()
 }
 
 /// The file at `path`, or all files below it.

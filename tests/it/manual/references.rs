@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::create_table;
 use crate::sql::resend::scene;
 
 /// `tests/guarantees.md` names, for each promise, the tests that break without it.
@@ -80,10 +81,10 @@ fn the_sql_samples_of_the_inbox_and_outbox_pages_work() {
     let blocks = page.split("```sql\n").skip(1);
     let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
     let mut scene = scene(&["outbox.sql", "cleanup.sql", "guards.sql", "inbox.sql"]);
+    scene.sql(&create_table("docs/inbox.md", "payment"));
     // The reference adds `seq` to an older table.
     scene.sql(
         "alter table outbox drop seq;
-         create table payment (order_id text, amount numeric);
          create table orders (id text primary key, status text);
          insert into outbox (aggregatetype, aggregateid, type, version) values ('order', '4711', 'T', 1)",
     );

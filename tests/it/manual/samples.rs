@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use super::messages::remedies;
-use super::read;
+use super::{create_table, read};
 use crate::support::command::run_with;
 use crate::support::kafka::{Options, Secure};
 use crate::support::scene::file;
@@ -118,31 +118,6 @@ fn the_snapshot_sorts_rows_by_version() {
 }
 
 #[test]
-fn the_sink_statements_delete_on_a_tombstone_and_handle_two_types() {
-    let page = read("docs/sink.md");
-    let blocks = page.split("```sql\n").skip(1);
-    let statements: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();
-    let mut scene = Scene::bare("statements", Postgres::shared(), Kafka::shared());
-    scene.sql("CREATE TABLE order_view (id text PRIMARY KEY, state text)");
-    let mut apply = |statement: usize, key: &str, kind: &str, payload: &str| {
-        let sql = (statements[statement].replace(":key", &format!("'{key}'")))
-            .replace(":type", &format!("'{kind}'"))
-            .replace(":payload", &format!("{payload}::jsonb"));
-        scene.sql(&sql);
-        let rows =
-            "SELECT coalesce(string_agg(id || ' ' || state, ', ' ORDER BY id), '') FROM order_view";
-        let row = scene.client().query_one(rows, &[]).unwrap();
-        row.get::<_, String>(0)
-    };
-    assert_eq!(apply(0, "a", "", r#"'{"state": "new"}'"#), "a new");
-    assert_eq!(apply(0, "a", "", r#"'{"state": "paid"}'"#), "a paid");
-    assert_eq!(apply(0, "a", "", "NULL"), "");
-    assert_eq!(apply(1, "b", "OrderPlaced", "'{}'"), "b placed");
-    assert_eq!(apply(1, "b", "OrderViewed", "'{}'"), "b placed");
-    assert_eq!(apply(1, "b", "OrderPaid", "'{}'"), "b paid");
-}
-
-#[test]
 fn the_worker_file_for_cluster_mode_is_valid() {
     let worker = cleanup::folder("manual").join("worker.properties");
     fs::write(&worker, sample("docs/high-availability.md", "properties")).unwrap();
@@ -171,7 +146,7 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     for name in ["outbox.sql", "publication.sql", "inbox.sql"] {
         scene.sql(&file(name));
     }
-    scene.sql("CREATE TABLE order_view (id text PRIMARY KEY, state text)");
+    scene.sql(&create_table("docs/sink.md", "order_view"));
     let ca = authority.certificate().display().to_string();
     let worker = sample("docs/kafka.md", "properties").replace("/etc/walpost/kafka-ca.pem", &ca);
     let worker = save(&scene, "worker.properties", &worker);

@@ -231,7 +231,7 @@ fn with_an_outbox_and_a_sink() {
     });
     routines.add_a_table();
 
-    const READ_MODEL: &str = "create table order_view (id text primary key, state text)";
+    const READ_MODEL: &str = "create table order_view (id text primary key, state text not null)";
     const ROWS: &str = "select sum(id::int) from order_view";
     let mut sink_page = routines.page("Reset a sink");
     let scene = &routines.shop.scene;
