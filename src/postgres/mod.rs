@@ -56,7 +56,9 @@ pub(crate) use read_transaction::ReadTransaction;
 pub(crate) use rejection::condition_failure;
 pub(crate) use session::number;
 pub(crate) use session::{ServerIdentity, Session};
-pub(crate) use sqlstate::{Doing, is_missing_publication, is_refusal, sqlstate, too_short_type};
+pub(crate) use sqlstate::{
+    Doing, is_missing_publication, is_refusal, row_security_message, sqlstate, too_short_type,
+};
 pub(crate) use transactional::{Query, Transactional};
 
 /// Settings that decide what values look like as text, limits that must not end our sessions, and how

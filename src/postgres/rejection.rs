@@ -142,6 +142,15 @@ pub(super) fn too_short_type(error: &DbError) -> Option<String> {
     Some(format!("{name}({length})"))
 }
 
+/// Whether a policy applies despite `row_security = off`, or rejects a new row. Both errors have the SQLSTATE
+/// of a missing privilege.
+pub(super) fn is_of_row_security(error: &DbError) -> bool {
+    matches!(
+        (error.code().code(), error.routine()),
+        ("42501", Some("check_enable_rls" | "ExecWithCheckOptions"))
+    )
+}
+
 /// The first line of a `RAISE`'s context has the function's signature. Later lines can quote statements.
 fn function_name(context: &str) -> Option<&str> {
     let (before, _) = context.lines().next()?.split_once('(')?;

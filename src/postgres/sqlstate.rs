@@ -50,6 +50,7 @@ pub(crate) struct ServerError {
     /// Somebody's function has raised it, with a code of its own choice.
     raised: bool,
     too_short_type: Option<String>,
+    is_of_row_security: bool,
 }
 
 impl ServerError {
@@ -63,6 +64,7 @@ impl ServerError {
             },
             raised: false,
             too_short_type: None,
+            is_of_row_security: false,
         }
     }
 
@@ -78,6 +80,7 @@ impl ServerError {
             message,
             raised: error.routine() == Some(rejection::RAISE),
             too_short_type: rejection::too_short_type(error),
+            is_of_row_security: rejection::is_of_row_security(error),
         }
     }
 
@@ -94,7 +97,12 @@ impl ServerError {
         };
         let rule = rule(code, doing);
         let logged_as = log_code(code, doing, rule.class);
-        let text = match rule.advice {
+        let advice = if self.is_of_row_security {
+            "row-level security applies to database.user, which lacks BYPASSRLS"
+        } else {
+            rule.advice
+        };
+        let text = match advice {
             "" => Diagnostic::new(attempt),
             sentence if sentence.ends_with('.') => Diagnostic::new(attempt).detail(sentence),
             advice => Diagnostic::new(format!("{attempt}: {advice}")),
@@ -166,6 +174,12 @@ pub(crate) fn too_short_type(failure: &Failure) -> Option<&str> {
         .cause_of_type::<ServerError>()?
         .too_short_type
         .as_deref()
+}
+
+/// The server's message, if `failure` is a rejection by row-level security.
+pub(crate) fn row_security_message(failure: &Failure) -> Option<&str> {
+    let error = failure.cause_of_type::<ServerError>()?;
+    error.is_of_row_security.then_some(error.message.as_str())
 }
 
 /// `object_in_use`: of a slot, that another process streams from it.

@@ -53,6 +53,8 @@ impl Transactional {
             "; SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL statement_timeout = {}",
             db.query_timeout.as_millis()
         );
+        // A statement fails instead of missing the rows that a policy hides, unless the URL says otherwise.
+        begin.push_str("; SET LOCAL row_security = off");
         for setting in db.transaction_settings() {
             let _ = write!(begin, "; {setting}");
         }

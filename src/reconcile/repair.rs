@@ -14,10 +14,16 @@ use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, error, warn};
 use crate::config::{Database, Reconciliation, Statement};
-use crate::postgres::{Planning, Prepared, Session, WRITE};
+use crate::postgres::{Planning, Prepared, Session, Transactional, WRITE, row_security_message};
+use crate::sink::explain_row_security;
 
 /// A repair need not wait for the disk: the last commit of many does for all of them.
 const AT_ONCE: &str = "SET synchronous_commit = off";
+
+/// As in a sink, a repair fails instead of missing the rows that a policy hides, unless `connection.url` has
+/// set `row_security`.
+const REJECT_POLICIES: &str = "SELECT set_config(name, 'off', false) FROM pg_settings \
+    WHERE name = 'row_security' AND source <> 'session'";
 
 /// The repairs that were asked for.
 pub(super) struct Repairs {
@@ -47,12 +53,16 @@ impl Repairs {
         let read = read.map(|read| (&read.database, read.repair.as_ref()));
         Ok(Self {
             log: if request.repair_log {
-                Some(RepairStatement::prepare("reconcile.repair.log", log).await?)
+                Some(RepairStatement::prepare("reconcile.repair.log", log, false).await?)
             } else {
                 None
             },
             read: if request.repair_read {
-                Some(RepairStatement::prepare("reconcile.repair.read", read).await?)
+                let rejects_policies = !reconciliation.row_security;
+                Some(
+                    RepairStatement::prepare("reconcile.repair.read", read, rejects_policies)
+                        .await?,
+                )
             } else {
                 None
             },
@@ -140,6 +150,7 @@ impl RepairStatement {
     async fn prepare(
         property: &'static str,
         configured: Option<(&Database, Option<&Statement>)>,
+        rejects_policies: bool,
     ) -> Result<Self, Failure> {
         let Some((database, Some(statement))) = configured else {
             return Err(Failure::config(format!(
@@ -149,8 +160,17 @@ impl RepairStatement {
         let session = Session::open(database, "reconcile").await?;
         session.run("prepare repairs", AT_ONCE).await?;
         session.run("enable writes", WRITE).await?;
+        if rejects_policies {
+            session.run("prepare repairs", REJECT_POLICIES).await?;
+        }
         let attempt = format!("run {property}");
-        let prepared = session.prepare(&attempt, statement).await?;
+        let prepared = match session.prepare(&attempt, statement).await {
+            Err(failure) if rejects_policies && row_security_message(&failure).is_some() => {
+                let db = Transactional::connect(database, "reconcile").await?;
+                return Err(explain_row_security(&db, failure).await.within(&attempt));
+            }
+            prepared => prepared?,
+        };
         // One that is missing is better known before the run than after it.
         session.check_rights(&attempt, statement).await?;
         Ok(Self {

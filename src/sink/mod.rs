@@ -38,6 +38,7 @@ use crate::common::error::Failure;
 use crate::config::{Definition, SinkConnector, Worker, poison_advice};
 use crate::observability::{About, Direction, State, Telemetry};
 pub(crate) use apply::retention::check_inbox_retention;
+pub(crate) use apply::row_security::explain as explain_row_security;
 use check::mismatch::Mismatches;
 pub(crate) use check::mismatch::check_records;
 pub(crate) use check::trial::check_backlog;

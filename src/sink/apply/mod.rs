@@ -6,5 +6,6 @@ pub(super) mod inbox;
 pub(super) mod jsonb;
 pub(super) mod read_model;
 pub(super) mod retention;
+pub(super) mod row_security;
 pub(super) mod targets;
 pub(super) mod waiting;

@@ -18,6 +18,7 @@ use tokio_postgres::Row;
 use tracing::info;
 
 use super::inbox::{self, ATTEMPT};
+use super::row_security;
 use super::targets;
 use super::waiting;
 use crate::common::error::{Class, Failure};
@@ -118,7 +119,8 @@ impl ReadModel {
             .validate(ATTEMPT, &inbox::accept(sink))
             .await
             .map_err(inbox::with_install_step)?;
-        let apply = db.validate("apply.statement", &sink.statement).await?;
+        let apply = db.validate("apply.statement", &sink.statement).await;
+        let apply = row_security::explained(&db, apply).await?;
         let mut combined = None;
         if db.is_pooled() {
             info!(
@@ -141,7 +143,8 @@ impl ReadModel {
                 Err(failure) => return Err(failure),
             }
         }
-        let offsets = OffsetWriter::prepare(&db, sink).await?;
+        let offsets = OffsetWriter::prepare(&db, sink).await;
+        let offsets = row_security::explained(&db, offsets).await?;
         store::ensure_no_restore_running(&db).await?;
         Ok(Self {
             offsets,
@@ -238,6 +241,7 @@ impl ReadModel {
                 rejection.failure =
                     targets::name_too_short_columns(&self.db, &self.sink, rejection.failure)
                         .await?;
+                rejection.failure = row_security::explain(&self.db, rejection.failure).await;
                 return Err(rejection);
             }
         }
@@ -327,7 +331,7 @@ impl ReadModel {
         };
         let accepted = self.db.begin(accepting).await?;
         self.db.rollback().await?;
-        accepted.map_err(explain_collision)
+        row_security::explained(&self.db, accepted.map_err(explain_collision)).await
     }
 
     /// Fails if the planner rejects a value of `event`, as in a cast. That predicts only a session's first

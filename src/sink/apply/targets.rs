@@ -34,8 +34,26 @@ fn named(pattern: &str, (catalog, prefix): (&str, &str), is_visible: &str) -> St
     )
 }
 
+/// How far the search follows the statement.
+#[derive(Clone, Copy)]
+pub(super) enum Reach {
+    /// To the tables that store the rows.
+    Storage,
+    /// To the relations whose privileges and policies are checked for the sink's own role.
+    OwnRole,
+}
+
 /// A `WITH` clause that defines `target`, the rows of `pg_class` that store what the statement writes.
 fn with_targets(sink: &SinkConnector, server_major: u32) -> String {
+    format!(
+        "{}, target AS (SELECT * FROM pg_class WHERE relkind = 'r' AND relpersistence <> 't' \
+         AND oid IN (SELECT relation FROM reached)) ",
+        with_reached(sink, server_major, Reach::Storage)
+    )
+}
+
+/// A `WITH` clause that defines `reached`, whose column `relation` has what the statement writes to.
+pub(super) fn with_reached(sink: &SinkConnector, server_major: u32, reach: Reach) -> String {
     let qualified = format!(r"(?:{NAME}\s*\.\s*)?{NAME}");
     let written = format!(r"\m(?:into|update|delete\s+from)\M{GAP}(?:only\M{GAP})?{qualified}");
     let tables = named(&written, ("pg_class", "rel"), "pg_table_is_visible");
@@ -46,25 +64,32 @@ fn with_targets(sink: &SinkConnector, server_major: u32) -> String {
     } else {
         "prosrc"
     };
+    let (underlying, followed_functions) = match reach {
+        Reach::Storage => (
+            format!(
+                "UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = reached.relation \
+                 UNION ALL SELECT refobjid FROM pg_rewrite r JOIN pg_depend ON objid = r.oid \
+                 AND classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass \
+                 WHERE ev_class = reached.relation \
+                 AND (ev_type <> '1' OR NOT EXISTS (SELECT FROM pg_trigger \
+                 WHERE tgrelid = ev_class AND tgtype & {INSTEAD_OF} <> 0))"
+            ),
+            "true",
+        ),
+        Reach::OwnRole => (String::new(), "NOT p.prosecdef"),
+    };
     // Each row is a relation, or SQL text with the search path that its function sets.
     format!(
         "WITH RECURSIVE reached (relation, body, path) AS (\
          SELECT NULL::oid, {}::text COLLATE \"default\", NULL::text COLLATE \"default\" \
          UNION SELECT next.* FROM reached, LATERAL (\
-         SELECT oid, NULL::text COLLATE \"default\", NULL::text COLLATE \"default\" FROM ({tables} \
-         UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = reached.relation \
-         UNION ALL SELECT refobjid FROM pg_rewrite r JOIN pg_depend ON objid = r.oid \
-         AND classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass \
-         WHERE ev_class = reached.relation \
-         AND (ev_type <> '1' OR NOT EXISTS (SELECT FROM pg_trigger \
-         WHERE tgrelid = ev_class AND tgtype & {INSTEAD_OF} <> 0))) t \
+         SELECT oid, NULL::text COLLATE \"default\", NULL::text COLLATE \"default\" \
+         FROM ({tables} {underlying}) t \
          UNION ALL SELECT NULL, {body} COLLATE \"default\", \
          coalesce((SELECT it FROM unnest(proconfig) it WHERE it LIKE 'search_path=%') COLLATE \"default\", reached.path) \
          FROM ({functions} UNION ALL SELECT tgfoid FROM pg_trigger \
          WHERE tgrelid = reached.relation AND tgenabled <> 'D' AND NOT tgisinternal) f \
-         JOIN pg_proc p USING (oid)) next), \
-         target AS (SELECT * FROM pg_class WHERE relkind = 'r' AND relpersistence <> 't' \
-         AND oid IN (SELECT relation FROM reached)) ",
+         JOIN pg_proc p USING (oid) WHERE {followed_functions}) next) ",
         literal(&sink.statement.sql)
     )
 }

@@ -8,7 +8,7 @@ pub(super) mod rebuild;
 pub(super) mod trial;
 
 use super::apply::targets::durability_warning;
-use super::apply::{inbox, waiting};
+use super::apply::{inbox, row_security, waiting};
 use super::consume::offset_client::OffsetClient;
 use super::position::rename::reject_if_renamed;
 use super::position::store::StoredOffsets;
@@ -23,7 +23,11 @@ use crate::postgres::{Planning, Transactional};
 pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut Checks) {
     checks.add(Subject::Postgres, check_server(db).await);
     let statement = check_statement(db, &sink.statement).await;
+    let statement = row_security::explained(db, statement).await;
     checks.add(Subject::ApplyStatement, statement);
+    if !checks.has_failed(Subject::ApplyStatement) {
+        checks.warn_if_found(Subject::ReadModel, row_security::warning(db, sink).await);
+    }
     checks.add(Subject::Inbox, check_inbox(db, sink).await);
     if !checks.has_failed(Subject::Inbox) {
         checks.warn_if_found(Subject::Inbox, id_header::change_warning(db, sink).await);

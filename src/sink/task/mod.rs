@@ -19,6 +19,7 @@ use tracing::{debug, info};
 
 use super::Context;
 use super::apply::read_model::{Fenced, ReadModel};
+use super::apply::row_security;
 use super::consume::assignment::Assignment;
 use super::consume::group::Group;
 use super::dlq::writer::DlqWriter;
@@ -295,7 +296,8 @@ impl Task {
         let was_reachable = self
             .read_model
             .take()
-            .is_some_and(|it| !self.runtime.block_on(it.is_closed()));
+            .is_some_and(|it| !self.runtime.block_on(it.is_closed()))
+            || row_security::is_cause_of(&failure);
         let until = self.schedule_retry(failure)?;
         assignment.suspend()?;
         while !self.is_stopping() && Instant::now() < until {
@@ -311,7 +313,12 @@ impl Task {
     /// Reports a retriable failure and returns the time of the next attempt. Returns the failure if
     /// it is permanent or the retries are exhausted.
     fn schedule_retry(&mut self, failure: Failure) -> Result<Instant, Failure> {
-        let failure = self.retry_if_restoring(self.retry_if_pooler_unavailable(failure));
+        // A migration brings a policy and its remedy, so the sink waits, also at its start.
+        let failure = if row_security::is_cause_of(&failure) {
+            failure.once_worked()
+        } else {
+            self.retry_if_restoring(self.retry_if_pooler_unavailable(failure))
+        };
         if failure.class() != Class::Retriable {
             return Err(failure);
         }

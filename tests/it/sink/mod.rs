@@ -13,6 +13,7 @@ mod positions;
 mod races;
 mod refusals;
 pub(crate) mod restores;
+mod row_security;
 mod topics;
 mod trial;
 mod versions;
