@@ -214,7 +214,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Sink {{ $labels.connector }} has waited for an earlier version for {{ $value | humanizeDuration }}
+          summary: Sink {{ $labels.connector }} has waited for an earlier version for {{ $value | humanizeDuration }}; replay or resend that version, or skip it with inbox_repair
           runbook_url: docs/alerts.md#walposteventwaits
 
       - alert: WalpostDifferent

@@ -333,7 +333,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: view }
             exp_annotations:
-              summary: Sink view has waited for an earlier version for 20m 0s
+              summary: Sink view has waited for an earlier version for 20m 0s; replay or resend that version, or skip it with inbox_repair
               runbook_url: docs/alerts.md#walposteventwaits
 
   - name: keys that differ, and comparisons that stopped

@@ -4,6 +4,7 @@ pub(super) mod bisector;
 pub(super) mod foreign_keys;
 pub(super) mod inbox;
 pub(super) mod jsonb;
+pub(super) mod leftovers;
 pub(super) mod read_model;
 pub(super) mod retention;
 pub(super) mod row_security;

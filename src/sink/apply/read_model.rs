@@ -18,6 +18,7 @@ use tokio_postgres::Row;
 use tracing::info;
 
 use super::inbox::{self, ATTEMPT};
+use super::leftovers;
 use super::row_security;
 use super::targets;
 use super::waiting;
@@ -46,6 +47,8 @@ pub(in crate::sink) struct ReadModel {
     combined: Option<Query>,
     /// Whether to use `combined` next: the last transaction was fast and had no error.
     use_combined: AtomicBool,
+    /// See [`Self::skipping_gaps`].
+    skips_gaps: bool,
 }
 
 /// An event to apply now.
@@ -150,11 +153,18 @@ impl ReadModel {
             offsets,
             sink: sink.clone(),
             use_combined: AtomicBool::new(false),
+            skips_gaps: false,
             db,
             accept,
             apply,
             combined,
         })
+    }
+
+    /// Makes each transaction also skip the versions for which the keys of its events would wait next.
+    pub(super) fn skipping_gaps(mut self) -> Self {
+        self.skips_gaps = true;
+        self
     }
 
     pub(in crate::sink) fn db(&self) -> &Transactional {
@@ -294,6 +304,9 @@ impl ReadModel {
         }
         if combined.is_none() {
             self.apply_each(&due).await?;
+        }
+        if self.skips_gaps {
+            leftovers::skip_next_gaps(&self.db, &self.sink, events).await?;
         }
         // After an error in the count, COMMIT rolls back.
         let (duplicates, committed) = if self.db.is_pooled() {

@@ -8,7 +8,7 @@ pub(super) mod rebuild;
 pub(super) mod trial;
 
 use super::apply::targets::durability_warning;
-use super::apply::{inbox, row_security, waiting};
+use super::apply::{inbox, leftovers, row_security, waiting};
 use super::consume::offset_client::OffsetClient;
 use super::position::rename::reject_if_renamed;
 use super::position::store::StoredOffsets;
@@ -32,6 +32,9 @@ pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut
     if !checks.has_failed(Subject::Inbox) {
         checks.warn_if_found(Subject::Inbox, id_header::change_warning(db, sink).await);
         checks.warn_if_found(Subject::Inbox, waiting::warning(db, sink).await);
+        if let Err(failure) = leftovers::require_repaired(db, sink).await {
+            checks.add(Subject::Inbox, Outcome::Failed(failure));
+        }
     }
     checks.warn_if_found(Subject::ReadModel, durability_warning(db, sink).await);
     checks.add(Subject::TimeZone, check_time_zone(db).await);

@@ -17,6 +17,7 @@ use crate::common::error::{Class, Failure};
 use crate::config::{DeadLetters, SinkConnector, Versions};
 use crate::deadletter::{Action, Cause};
 use crate::postgres::is_refusal;
+use crate::sink::apply::leftovers;
 use crate::sink::apply::read_model::{ReadModel, Rejection};
 use crate::sink::consume::assignment::BATCH_BYTES;
 use crate::sink::consume::event::{Decoder, Event};
@@ -53,6 +54,8 @@ pub(crate) async fn replay(
     if !letters.pending.iter().any(|letter| selected(&letter.found)) {
         return Ok(Replayed::default());
     }
+    // A dead letter must not overtake the events that `delta` has left waiting.
+    leftovers::apply(read_model.db(), sink).await?;
     let mut replay = Replay {
         sink,
         topics,

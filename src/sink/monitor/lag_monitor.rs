@@ -13,6 +13,7 @@ use super::group_monitor::GroupMonitor;
 use super::progress::{Progress, StallClocks, TaskReport, unjoined_stall};
 use crate::common::error::Failure;
 use crate::common::log::{CodedMessage, LogCode, warn};
+use crate::common::text::counted;
 use crate::config::Versions;
 use crate::observability::{Backlog, SinkStall};
 use crate::postgres::{Transactional, literal, number};
@@ -28,6 +29,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// a few seconds.
 const COORDINATOR_GRACE: Duration = Duration::from_secs(15);
 
+/// How long an event may wait for an earlier version before a warning, as in the status.
+const VERSION_GRACE: Duration = Duration::from_secs(60);
+
 /// Periodically publishes a sink's lag and stalls to its telemetry.
 pub(in crate::sink) struct LagMonitor {
     context: Context,
@@ -40,6 +44,8 @@ pub(in crate::sink) struct LagMonitor {
     stable_offset_client: Option<OffsetClient>,
     db: Option<Transactional>,
     has_warned_of_coordinator: bool,
+    has_warned_of_waiting_events: bool,
+    started_at: Instant,
 }
 
 impl LagMonitor {
@@ -53,6 +59,8 @@ impl LagMonitor {
             stable_offset_client: None,
             db: None,
             has_warned_of_coordinator: false,
+            has_warned_of_waiting_events: false,
+            started_at: Instant::now(),
         }
     }
 
@@ -183,11 +191,26 @@ impl LagMonitor {
             Versions::Delta => self.count_waiting_events().await?,
             Versions::None | Versions::Snapshot => (0, Duration::ZERO),
         };
+        self.warn_of_waiting_events(events, oldest);
         Ok(Backlog {
             records,
             events,
             oldest,
         })
+    }
+
+    /// Warns once for each time that events wait too long. After a start, the earlier version may still be in
+    /// the backlog, so only the time since then counts.
+    fn warn_of_waiting_events(&mut self, events: u64, oldest: Duration) {
+        let is_overdue = oldest.min(self.started_at.elapsed()) > VERSION_GRACE;
+        if is_overdue && !self.has_warned_of_waiting_events {
+            warn!(
+                LogCode::SinkVersionAwaited,
+                "{} for an earlier version; replay or resend that version, or skip it with inbox_repair",
+                counted(events, "event waits", "events wait")
+            );
+        }
+        self.has_warned_of_waiting_events = is_overdue;
     }
 
     /// The consumer group assigns no partition of such a topic, so no task notices it.

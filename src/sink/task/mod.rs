@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 use tracing::{debug, info};
 
 use super::Context;
+use super::apply::leftovers;
 use super::apply::read_model::{Fenced, ReadModel};
 use super::apply::row_security;
 use super::consume::assignment::Assignment;
@@ -263,6 +264,7 @@ impl Task {
             self.block_on(resume::first_start(&sink, &read_model))?;
         }
         self.reconcile_blocks(&read_model)?;
+        self.block_on(leftovers::apply(read_model.db(), &sink))?;
         self.read_model = Some(read_model);
         self.has_connected = true;
         self.batch_limit = batches::small_batch_size(&sink);

@@ -10,6 +10,7 @@ use tracing::{debug, info};
 use super::Task;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{CodedMessage, LogCode, warn};
+use crate::sink::apply::leftovers;
 use crate::sink::apply::read_model::Fenced;
 use crate::sink::consume::assignment::Assignment;
 use crate::sink::position::store::{OffsetChanges, StoredOffsets};
@@ -32,6 +33,11 @@ impl Task {
         self.report_now(assignment);
         self.reconnect_if_closed()?;
         let stored = self.block_on(StoredOffsets::read(
+            self.read_model()?.db(),
+            &self.context.sink,
+        ))?;
+        // The partitions' previous owner may still have run with `delta`.
+        self.block_on(leftovers::apply(
             self.read_model()?.db(),
             &self.context.sink,
         ))?;

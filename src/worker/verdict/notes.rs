@@ -504,7 +504,8 @@ fn delays(figures: &ConnectorStatus, reported: &[Problem]) -> Vec<Problem> {
         let note = Problem::new(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
             &format!(
-                "The earlier event was lost or dead-lettered. Replay it, or resend it at its source, {RESEND}."
+                "The earlier event was lost or dead-lettered. Replay it, or resend it at its source, {RESEND}. \
+                 If it will never arrive, skip it with the inbox's function inbox_repair."
             ),
             LogCode::SinkVersionAwaited,
         );

@@ -1,6 +1,7 @@
 //! `apply.versions`: events take effect in the order of their versions.
 
 use crate::sink::{VERSIONED_EFFECT, Writer, scene, sink};
+use crate::support::command::run_files;
 use crate::support::{Scene, Walpost, consumer, wait};
 
 const OK: &str = r#"{"status": "OK"}"#;
@@ -109,5 +110,42 @@ fn a_snapshot_passes_over_older_ones() {
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     // Version 7 is the last record, so it is the sentinel for the older ones.
     expect(&mut scene, "A", &[2, 5, 7]);
+    walpost.stop();
+}
+
+#[test]
+fn leaving_delta_while_events_wait_needs_a_repair_and_then_applies_them() {
+    let mut scene = scene("leftovers");
+    let (writer, worker) = (Writer::new(&scene, 1), scene.worker());
+    for (key, version) in [("A", 1), ("A", 3), ("A", 4), ("A", 7), ("B", 5)] {
+        writer.send(&format!("{key}{version}"), key, version, OK);
+    }
+    writer.flush();
+    let with = |versions: &str| sink(&scene, VERSIONED_EFFECT).set("apply.versions", versions);
+    let [delta, none, snapshot] = ["delta", "none", "snapshot"].map(with);
+    let mut walpost = Walpost::start(&worker, &[&delta]);
+    let waiting = "select count(*) from inbox_waiting";
+    wait::until("they wait", wait::SOON, || scene.number(waiting) == Some(4));
+    scene.sql("update inbox_waiting set since = since - interval '1 hour'");
+    wait::until("the alarm names the repair", wait::SOON, || {
+        walpost.get("/status").body.contains("inbox_repair")
+    });
+    walpost.stop();
+
+    writer.send("A8", "A", 8, OK);
+    writer.flush();
+    let refusal = ["4 events still wait", "inbox_repair"];
+    Walpost::start(&worker, &[&none]).expect_exit(2, &refusal);
+    let refused = run_files(&["check"], &worker, &[&snapshot])
+        .expect(2)
+        .says(&refusal);
+    expect(&mut scene, "A", &[1]);
+
+    scene.sql(&refused.scripts(": inbox: ")[0]);
+    run_files(&["check"], &worker, &[&none]).expect(0);
+    let mut walpost = Walpost::start(&worker, &[&none]);
+    expect(&mut scene, "A", &[1, 3, 4, 7, 8]);
+    expect(&mut scene, "B", &[5]);
+    assert_eq!(scene.number(waiting), Some(0));
     walpost.stop();
 }
