@@ -8,6 +8,7 @@
 //! There is no leader or group protocol. To spread load, a process that already holds slots waits briefly
 //! before taking another. Running connectors never move, because the interruption costs more than uneven load.
 
+mod claimants;
 mod config_loss;
 mod configs;
 mod controller;
@@ -19,7 +20,7 @@ mod taken;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -36,6 +37,7 @@ use crate::config::{Config, Definition, OffsetStorage, Properties};
 use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, StorageKind};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::worker::fleet::Fleet;
+use claimants::Claimants;
 use controller::ConnectorController;
 use states::{status_record, used_topic_record};
 use status_publisher::StatusPublisher;
@@ -75,6 +77,7 @@ pub(crate) struct Shared {
     verdicts: Mutex<BTreeMap<String, (Verdict, Option<LogCode>)>>,
     /// The configuration of each connector that the controller has last applied to the fleet.
     applied: Mutex<BTreeMap<String, Properties>>,
+    claimants: Mutex<Claimants>,
     is_config_lost: AtomicBool,
     admin: Inspector,
     /// The worker's `group.id`, which names the group that Java Connect workers join.
@@ -186,6 +189,7 @@ impl Cluster {
             states,
             verdicts: Mutex::default(),
             applied: Mutex::default(),
+            claimants: Mutex::new(Claimants::since(Instant::now())),
             is_config_lost: AtomicBool::new(false),
             admin,
             group: worker.group_id.clone(),
@@ -237,6 +241,18 @@ impl Cluster {
     /// topic.
     pub(crate) fn known(&self, name: &str) -> Option<PublishedStatus> {
         self.0.states.borrow().get(name).cloned()
+    }
+
+    /// The ids of the workers that may have partitions of sink `name`.
+    pub(crate) fn sink_workers(&self, name: &str) -> Vec<String> {
+        let claims = self.known(name).unwrap_or_default().claims;
+        self.0.claimants.lock().current(&claims)
+    }
+
+    /// Records whether `worker` has returned its status, so that one that has ended is no longer asked.
+    pub(crate) fn record_status_request(&self, worker: &str, has_status: bool) {
+        let mut claimants = self.0.claimants.lock();
+        claimants.record_request(worker, has_status, Instant::now());
     }
 
     /// Returns whether this process can run a connector, or `None` until the configuration has been

@@ -2,6 +2,7 @@
 //! connectors and tasks, and the topics that each connector uses.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -51,6 +52,8 @@ pub(crate) struct PublishedStatus {
     pub(crate) tasks: BTreeMap<u32, StatusRecord>,
     /// The topics that the connector has written to or read from.
     pub(crate) topics: Vec<String>,
+    /// Each worker that has claimed a task, and when this process has read its last claim.
+    pub(crate) claims: BTreeMap<String, Instant>,
 }
 
 /// The current contents of Connect's status topic, by connector.
@@ -80,8 +83,14 @@ impl States {
             return;
         };
         let Ok(number) = number.parse() else { return };
-        let tasks = &mut self.of(name).tasks;
-        match parse_status(value) {
+        let PublishedStatus { tasks, claims, .. } = self.of(name);
+        let status = parse_status(value);
+        if let Some(status) = &status
+            && status.is_claim()
+        {
+            claims.insert(status.worker_id.clone(), Instant::now());
+        }
+        match status {
             // Ignore a late UNASSIGNED from the task's previous worker.
             Some(status)
                 if status.parsed_state() == ConnectorState::Unassigned

@@ -412,7 +412,7 @@ mod tests {
         PublishedStatus {
             connector: Some(record.clone()),
             tasks: BTreeMap::from([(0, record)]),
-            topics: Vec::new(),
+            ..PublishedStatus::default()
         }
     }
 

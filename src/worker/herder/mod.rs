@@ -174,6 +174,14 @@ impl Herder {
         }
     }
 
+    /// The cluster of a distributed worker, once its topics have been read.
+    pub(crate) fn opened_cluster(&self) -> Option<&Cluster> {
+        match &self.store {
+            ConfigStore::Files(_) => None,
+            ConfigStore::Topics(topics) => topics.cluster().ok(),
+        }
+    }
+
     /// The files that no longer have the properties that this process has read.
     pub(crate) async fn edited_files(&self) -> Vec<EditedFile> {
         self.edits.edited_files().await

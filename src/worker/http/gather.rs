@@ -12,7 +12,7 @@ use super::peers::{PeerError, Peers};
 use crate::common::diagnostic::ConnectorFiles;
 use crate::config::EditedFile;
 use crate::observability::{ConnectorStatus, Direction};
-use crate::worker::herder::{Herder, Refusal, State, Status};
+use crate::worker::herder::{Herder, Kind, Refusal, State, Status};
 use crate::worker::verdict::{ObservedConnector, figures};
 
 pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
@@ -81,9 +81,11 @@ pub(super) async fn see_with_edits(
     let own = figures::own(herder.observability());
     let mut asked = JoinSet::new();
     let mut by_worker = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
-    let tasks = statuses.iter().flat_map(|status| &status.tasks);
-    let of_tasks = tasks.map(|task| task.standing.worker_id.clone());
-    for worker in BTreeSet::from_iter(statuses.iter().map(owner).chain(of_tasks)) {
+    let cluster = herder.opened_cluster();
+    let workers = workers_of(&statuses, |sink| {
+        cluster.map_or_else(Vec::new, |cluster| cluster.sink_workers(sink))
+    });
+    for worker in workers {
         if worker != herder.worker_id() {
             asked.spawn(ask(peers.clone(), worker, login.clone()));
         }
@@ -92,8 +94,11 @@ pub(super) async fn see_with_edits(
     answers.sort_by(|one, other| one.worker.cmp(&other.worker));
     let is_cluster = !answers.is_empty();
     for answer in answers {
-        // The status topic keeps the last worker of a stopped task, which may be long gone. It holds
-        // no partition of a sink.
+        if let Some(cluster) = cluster {
+            cluster.record_status_request(&answer.worker, answer.figures.is_ok());
+        }
+        // The last worker of a stopped task, or an earlier worker of a sink, may be long gone. It
+        // holds no partition then.
         let is_gone = matches!(answer.figures, Err(PeerError::Unreachable))
             && !has_running_task(&statuses, &answer.worker);
         if is_gone {
@@ -152,6 +157,22 @@ pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
         }
     }
     seen
+}
+
+/// Returns the workers whose status may have a problem of these connectors. A sink also runs in the
+/// workers that its status does not name.
+fn workers_of(statuses: &[Status], sink_workers: impl Fn(&str) -> Vec<String>) -> BTreeSet<String> {
+    let mut workers = BTreeSet::new();
+    for status in statuses {
+        workers.insert(owner(status));
+        for task in &status.tasks {
+            workers.insert(task.standing.worker_id.clone());
+        }
+        if status.kind == Kind::Sink {
+            workers.extend(sink_workers(&status.name));
+        }
+    }
+    workers
 }
 
 /// Returns the id of the worker that runs the connector's first task.
@@ -236,7 +257,7 @@ fn of(by_worker: &FiguresByWorker, worker: &str, name: &str) -> Result<Connector
 mod tests {
     use super::*;
     use crate::common::log::LogCode;
-    use crate::observability::Severity;
+    use crate::observability::{Problem, Severity};
     use crate::worker::verdict::Verdict;
     use crate::worker::verdict::tests::{seen, working};
 
@@ -262,6 +283,29 @@ mod tests {
                 assert!(problem.remedy.contains("worker peer sends"), "{problem:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_sink_that_is_stuck_in_a_worker_without_a_task_is_not_well() {
+        let mut connector = seen("orders", State::Running, working(Direction::Sink));
+        let workers =
+            |status: &Status| workers_of(std::slice::from_ref(status), |_| vec!["peer".to_owned()]);
+        assert!(!workers(&connector.status).contains("peer"), "a source");
+        connector.status.kind = Kind::Sink;
+
+        let mut by_worker = FiguresByWorker::new();
+        for worker in workers(&connector.status) {
+            let mut figures = working(Direction::Sink);
+            if worker == "peer" {
+                let mut stall = Problem::new("stalled", "", LogCode::SinkStalled);
+                stall.is_obstacle = true;
+                figures.reported_problems.push(stall);
+            }
+            by_worker.insert(worker, Ok(vec![figures]));
+        }
+        connector.figures = of(&by_worker, &owner(&connector.status), "orders");
+        let verdict = Verdict::new(Ok(&[connector]), None);
+        assert_eq!(verdict.level, Severity::Stalled);
     }
 
     #[test]
