@@ -2,6 +2,8 @@
 //!
 //! The evidence is in the inbox: a row with the same `key_hash`, written between the dead letter and its
 //! replay. Dead letters among these rows are compared by their order in the dead-letter topic instead.
+//!
+//! Today's `apply.versions` proves nothing, because the later event may have been applied without it.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,6 +12,7 @@ use super::pending::{PendingLetter, position};
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, number, sqlstate};
+use crate::sink::apply::inbox::ATTEMPT;
 use crate::sink::consume::event::Event;
 use crate::sink::dlq::blocks::{self, Aggregate, LetterPosition};
 
@@ -19,21 +22,29 @@ pub(crate) const REPLAY_CAVEAT: &str = "a replay applies an event after the late
 
 const UNDEFINED_COLUMN: &str = "42703";
 
+/// The planner expects a hundred events, and its statistics may be those of an empty inbox. Without these
+/// settings it would compare every pair of rows.
+const PLAN: &str =
+    "SET LOCAL enable_nestloop = off; SET LOCAL enable_sort = off; SET LOCAL jit = off";
+
+/// Selects `applied_at` of the event whose id is the expression `id`. Only the primary key gives this order
+/// without a sort. With `=`, the index on `applied_at` can seem as cheap, and reads all rows of the consumer.
+fn applied_at(consumer: &str, id: &str) -> String {
+    format!(
+        "SELECT applied_at FROM inbox WHERE consumer = {consumer} AND event_id >= {id} \
+         AND event_id <= {id} ORDER BY event_id LIMIT 1"
+    )
+}
+
 /// Whether nothing keeps later events of a key from overtaking its dead letter.
 pub(crate) fn replay_may_reorder(sink: &SinkConnector) -> bool {
-    sink.versions == Versions::None
-        && sink.errors.dead_letters.is_some()
-        && !blocks::is_enabled(sink)
+    sink.errors.dead_letters.is_some() && !blocks::is_enabled(sink)
 }
 
 /// The warning of `walpost check`.
 pub(crate) fn order_warning(sink: &SinkConnector) -> Option<String> {
-    (sink.errors.tolerate && replay_may_reorder(sink)).then(|| {
-        format!(
-            "{REPLAY_CAVEAT}; set errors.deadletterqueue.order=aggregate, or apply.versions if the \
-             events have versions"
-        )
-    })
+    (sink.errors.tolerate && replay_may_reorder(sink))
+        .then(|| format!("{REPLAY_CAVEAT}; set errors.deadletterqueue.order=aggregate"))
 }
 
 /// The database's time in microseconds, to be compared with `inbox.applied_at`. The sink's own clock may
@@ -45,13 +56,54 @@ pub(in crate::sink) async fn database_time_us(db: &Transactional) -> Result<i64,
     number(ATTEMPT, row.get(0).unwrap_or_default())
 }
 
-/// A replayed event that took effect, and whose order no version has checked.
+/// When each key of `events` has reached its current version, in microseconds. Call it before they are applied.
+///
+/// An event that is rejected when an earlier version releases it becomes a dead letter before that version is
+/// committed. That transaction must not pass for a later event.
+pub(super) async fn predecessor_times(
+    db: &Transactional,
+    sink: &SinkConnector,
+    events: &[&Event<'_>],
+) -> Result<HashMap<String, i64>, Failure> {
+    if sink.versions == Versions::None {
+        return Ok(HashMap::new());
+    }
+    let mut keys = HashSet::new();
+    for event in events {
+        // Postgres cannot store a NUL, so no such key has a version.
+        if let Some(key) = &event.key
+            && event.version.is_some()
+            && !key.contains('\0')
+        {
+            keys.insert(literal(key));
+        }
+    }
+    let keys: Vec<String> = keys.into_iter().collect();
+    let consumer = literal(&sink.name);
+    let sql = format!(
+        "{PLAN}; SELECT aggregate, (extract(epoch FROM ({})) * 1000000)::bigint FROM inbox_aggregate a \
+         WHERE consumer = {consumer} AND aggregate = ANY (ARRAY[{}]::text[])",
+        applied_at(&consumer, "a.event_id"),
+        keys.join(", ")
+    );
+    let mut times = HashMap::new();
+    for row in db.rows(ATTEMPT, &sql).await? {
+        if let (Some(key), Some(time)) = (row.get(0), row.get(1)) {
+            times.insert(key.to_owned(), number(ATTEMPT, time)?);
+        }
+    }
+    Ok(times)
+}
+
+/// A replayed event that took effect.
 struct AppliedEvent {
     id: String,
     key_hash: i32,
     aggregate: Option<Aggregate>,
     position: LetterPosition,
     since_us: i64,
+    /// See [`predecessor_times`].
+    predecessor_us: Option<i64>,
 }
 
 /// What one replay has applied.
@@ -74,15 +126,24 @@ impl AppliedEvents {
         }
     }
 
-    pub(super) fn add(&mut self, sink: &SinkConnector, letter: &PendingLetter, event: &Event<'_>) {
-        let is_versioned = sink.versions != Versions::None && event.version.is_some();
-        if let Some(key_hash) = event.key_hash.filter(|_| !is_versioned) {
+    pub(super) fn add(
+        &mut self,
+        letter: &PendingLetter,
+        event: &Event<'_>,
+        predecessor_times: &HashMap<String, i64>,
+    ) {
+        if let Some(key_hash) = event.key_hash {
+            let predecessor_us = match (&event.key, &event.version) {
+                (Some(key), Some(_)) => predecessor_times.get(&**key).copied(),
+                _ => None,
+            };
             self.events.push(AppliedEvent {
                 id: event.id.to_string(),
                 key_hash,
                 aggregate: letter.aggregate,
                 position: letter.position,
                 since_us: letter.since_us,
+                predecessor_us,
             });
         }
     }
@@ -127,22 +188,24 @@ impl AppliedEvents {
         db: &Transactional,
         sink: &SinkConnector,
     ) -> Result<HashSet<String>, Failure> {
+        let consumer = literal(&sink.name);
         let sql = format!(
             "WITH replayed AS MATERIALIZED (SELECT item ->> 0 AS id, (item ->> 1)::int AS hash, \
-             timestamptz 'epoch' + (item ->> 2)::bigint * interval '1 microsecond' AS since, applied_at \
-             FROM jsonb_array_elements($1) AS events (item), LATERAL (SELECT applied_at FROM inbox \
-             WHERE consumer = {consumer} AND event_id = item ->> 0 OFFSET 0) AS own), \
+             timestamptz 'epoch' + (item ->> 2)::bigint * interval '1 microsecond' AS since, \
+             timestamptz 'epoch' + (item ->> 3)::bigint * interval '1 microsecond' AS predecessor_at, \
+             ({}) AS applied_at FROM jsonb_array_elements($1) AS events (item)), \
              later AS MATERIALIZED (SELECT event_id, key_hash, applied_at FROM inbox \
              WHERE consumer = {consumer} AND applied_at > (SELECT min(since) FROM replayed) \
              AND key_hash IN (SELECT hash FROM replayed) \
              AND event_id NOT IN (SELECT jsonb_array_elements_text($2))) \
              SELECT id FROM replayed WHERE EXISTS (SELECT FROM later WHERE key_hash = hash \
-             AND later.applied_at > since AND later.applied_at < replayed.applied_at)",
-            consumer = literal(&sink.name)
+             AND later.applied_at > since AND later.applied_at < replayed.applied_at \
+             AND later.applied_at IS DISTINCT FROM predecessor_at)",
+            applied_at(&consumer, "(item ->> 0)")
         );
         let events = self.events.iter();
         let events: Vec<_> = events
-            .map(|it| (&it.id, it.key_hash, it.since_us))
+            .map(|it| (&it.id, it.key_hash, it.since_us, it.predecessor_us))
             .collect();
         let letters = events
             .iter()
@@ -154,12 +217,10 @@ impl AppliedEvents {
         ];
         let parameters = ["events", "letters"].map(|name| Parameter::new(name, SqlType::Jsonb));
         let parameters = parameters.to_vec();
-        let query = db.unnamed("query the inbox", Statement { sql, parameters });
+        let query = db.unnamed(ATTEMPT, Statement { sql, parameters });
         let rows = db
             .transact(async {
-                // The planner expects a hundred events, and would compare every pair of rows.
-                let plan = "SET LOCAL enable_nestloop = off; SET LOCAL jit = off";
-                db.session().run("query the inbox", plan).await?;
+                db.session().run(ATTEMPT, PLAN).await?;
                 query.rows(&[Some(&values[0]), Some(&values[1])]).await
             })
             .await?;

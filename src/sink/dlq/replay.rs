@@ -10,7 +10,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::overtaken::AppliedEvents;
+use super::overtaken::{AppliedEvents, predecessor_times};
 use super::pending::{Letters, PendingLetter, position};
 use super::{ActorAndTime, BATCH_RECORDS, Found, Selector, audit};
 use crate::common::error::{Class, Failure};
@@ -254,10 +254,11 @@ impl Replay<'_> {
         changes.blocks.add = added;
         changes.blocks.release = batch.iter().filter_map(|it| it.0.block.clone()).collect();
         let events: Vec<&Event<'_>> = batch.iter().map(|(_, event)| event).collect();
+        let predecessors = predecessor_times(self.read_model.db(), self.sink, &events).await?;
         let applied = self.read_model.apply(&changes, &events, removed).await?;
         for (index, _) in applied.effects.iter().filter(|(_, waited)| !waited) {
             let (letter, event) = &batch[*index];
-            self.applied.add(self.sink, letter, event);
+            self.applied.add(letter, event, &predecessors);
         }
         Ok(())
     }

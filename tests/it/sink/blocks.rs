@@ -13,6 +13,7 @@ const OK: &str = r#"{"status": "OK"}"#;
 const BAD: &str = r#"{"status": "BAD"}"#;
 const ORDER: &str = "errors.deadletterqueue.order";
 const OVERWRITES: &str = "can overwrite newer state";
+const OVERTAKEN: &str = "was applied after a later event of its key";
 const BLOCKS: &str = "select count(*) from inbox where consumer ~ '^__walpost.blocks'";
 
 /// A sink with ordering, whose read model rejects [`BAD`] until it is fixed.
@@ -182,7 +183,8 @@ fn versioned_events_follow_too() {
     it.expect_blocks(4);
     it.expect("A", "A1 A2");
     it.fix();
-    it.run("dlq replay --all").expect(4).says(&["B2"]);
+    let replay = it.run("dlq replay --all").expect(4).says(&["B2"]);
+    assert!(!replay.text().contains(OVERTAKEN), "{replay:?}");
     it.expect("A", "A1 A2 A3 A4");
     it.expect("B", "B1");
     it.expect_blocks(1);
@@ -416,6 +418,22 @@ fn without_ordering_every_advice_warns_and_a_replay_names_overtaken_events() {
     assert_eq!(named, ["A1", "C1", "D1"], "{replay}");
     it.expect("D", "D2 D1 D3");
     it.expect_blocks(0);
+}
+
+#[test]
+fn versions_that_are_turned_on_later_do_not_hide_an_overtaken_event() {
+    let mut it = Setup::new("later");
+    it.set(ORDER, "none");
+    it.send(&[("A1", OK), ("A2", BAD), ("A3", OK)]);
+    let mut walpost = it.start();
+    it.expect("A", "A1 A3");
+    walpost.stop();
+    it.fix();
+    it.set("apply.versions", "snapshot");
+    it.run("check").expect(0).warns(&[OVERWRITES]);
+    it.run("dlq replay --all")
+        .expect(0)
+        .says(&["A2", OVERTAKEN]);
 }
 
 #[test]
