@@ -315,7 +315,7 @@ impl Task {
     /// Reports a retriable failure and returns the time of the next attempt. Returns the failure if
     /// it is permanent or the retries are exhausted.
     fn schedule_retry(&mut self, failure: Failure) -> Result<Instant, Failure> {
-        // A migration brings a policy and its remedy, so the sink waits, also at its start.
+        // Row-level security is fixed in the database, so the sink waits for that, also at its start.
         let failure = if row_security::is_cause_of(&failure) {
             failure.once_worked()
         } else {
