@@ -5,14 +5,15 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::io::Write as _;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, sqlstate};
-use crate::sink::consume::event::Event;
+use crate::sink::consume::event::{Event, JSON_NULL};
 
 /// The operation named in the errors of these statements.
 pub(in crate::sink) const ATTEMPT: &str = "query the inbox";
@@ -68,6 +69,7 @@ pub(in crate::sink) fn encode_batch(
         member(json, version, event.version.as_ref())?;
         member(json, ":topic", uses_topic.then_some(&event.topic))?;
         member(json, ":type", event.record_name.as_ref())?;
+        member(json, ":payload", event.is_json_null.then_some(Value::Null))?;
         if has_headers {
             member(json, ":headers", event.parameter("headers"))?;
         }
@@ -125,7 +127,11 @@ pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
                    ELSE event::jsonb ->> 'type' END"
                 .to_owned()
         }
-        "payload" => "coalesce(event::jsonb, item -> 'event') -> 'payload'".to_owned(),
+        "payload" => {
+            "CASE WHEN event IS NULL THEN coalesce(item -> 'event' -> 'payload', item -> ':payload') \
+                   ELSE event::jsonb -> 'payload' END"
+                .to_owned()
+        }
         "headers" => "(item ->> ':headers')::jsonb".to_owned(),
         "value" => "(item ->> ':value')::bytea".to_owned(),
         _ => "item ->> ':topic'".to_owned(),
@@ -295,12 +301,13 @@ pub(super) fn waiting_event<'e>(
     struct Content<'e> {
         r#type: Option<String>,
         sha256: Option<String>,
-        #[serde(borrow)]
+        #[serde(borrow, default, deserialize_with = "present_member")]
         payload: Option<&'e RawValue>,
     }
     let content: Content<'_> = serde_json::from_str(content).map_err(|_| {
         Failure::config("an event in inbox_waiting was not written by a sink; each consumer needs a unique name")
     })?;
+    let payload = content.payload.map(RawValue::get);
     Ok(Event {
         id: id.into(),
         has_own_id: true,
@@ -313,7 +320,33 @@ pub(super) fn waiting_event<'e>(
         original: None,
         avro: None,
         version: version.map(Cow::Owned),
-        payload: content.payload.map(|payload| payload.get().into()),
+        payload: payload.map(Cow::Borrowed),
+        is_json_null: payload == Some(JSON_NULL),
         topic: topic.into(),
     })
+}
+
+/// Keeps a member that is `null`, which serde would take for a missing one.
+fn present_member<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(deserializer).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_null_differs_from_a_waiting_tombstone() {
+        for (content, expected) in [
+            (r#"{"type": "T", "payload": null}"#, Some("null")),
+            (r#"{"type": "T", "payload": [null]}"#, Some("[null]")),
+            (r#"{"type": "T"}"#, None),
+        ] {
+            let event = waiting_event("topic", "id", Some("key"), None, content).unwrap();
+            assert_eq!(event.get("payload"), expected, "{content}");
+            assert_eq!(event.is_tombstone(), expected.is_none(), "{content}");
+        }
+    }
 }

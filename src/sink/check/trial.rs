@@ -22,6 +22,7 @@ use crate::sink::apply::read_model::{COLLISION, ReadModel};
 use crate::sink::consume::event::{Decoder, Event};
 use crate::sink::consume::group::settings;
 use crate::sink::consume::offset_client::OffsetClient;
+use crate::sink::consume::resent;
 use crate::sink::position::history::IdSuffix;
 use crate::sink::position::resume::{self, Resumptions};
 use crate::sink::position::search;
@@ -92,9 +93,10 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
     }
     match first_rejected(&read_model, &Vec::from_iter(&events)).await {
         Ok(None) => outcome,
-        // Only a committed event can be recognized after its schema has gained fields.
+        // Only a committed event can be recognized in an earlier form.
         Ok(Some((index, failure)))
-            if events[index].avro.is_some() && sqlstate(&failure) == Some(COLLISION) =>
+            if resent::has_earlier_forms(&events[index])
+                && sqlstate(&failure) == Some(COLLISION) =>
         {
             outcome.map(|_| false)
         }

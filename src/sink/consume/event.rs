@@ -1,7 +1,8 @@
 //! Decodes a Kafka record into an event, reversing the converters that wrote it.
 //!
 //! The key is compared through the separate column `key_hash`, because digests never change. A
-//! `:type` from the record's name is digested only with `delta`, where events wait.
+//! `:type` from the record's name, and a payload that is JSON's `null`, are digested only with `delta`,
+//! where events wait. Otherwise such a payload has the digest of a tombstone, as in every release.
 //!
 //! A record without an id header has the id `topic-partition-offset`, followed by `@` and the topic id if the topic
 //! was replaced, and by `#` and the leader epoch if the log was truncated.
@@ -30,6 +31,8 @@ pub(in crate::sink) const DECODED: &str = "__walpost.errors.decoded";
 /// The value of [`DECODED`] if the record has its original headers and value.
 pub(in crate::sink) const ONLY_KEY: &str = "key";
 
+pub(in crate::sink) const JSON_NULL: &str = "null";
+
 /// The converter that describes Avro after it is decoded to JSON.
 const PLAIN_JSON: Converter = Converter::Json(JsonConverter {
     schemas: false,
@@ -56,8 +59,10 @@ pub(in crate::sink) struct Event<'r> {
     pub(in crate::sink) record_name: Option<String>,
     /// The version header, a whole number.
     pub(in crate::sink) version: Option<Cow<'r, str>>,
-    /// JSON text; `None` for a tombstone, and with `value_digest`.
+    /// The JSON text to digest; `None` for a tombstone, with `value_digest`, and for a `null` that is not digested.
     pub(in crate::sink) payload: Option<Cow<'r, str>>,
+    /// Whether the payload is JSON's `null`, which is a value and no tombstone.
+    pub(in crate::sink) is_json_null: bool,
     /// The SHA-256 of a value that `jsonb` cannot hold, in hexadecimal. It replaces the payload in the inbox.
     pub(in crate::sink) value_digest: Option<String>,
     /// Only if the sink uses it.
@@ -99,6 +104,7 @@ pub(in crate::sink) struct Decoder {
     uses_version: bool,
     /// An event that waits for an earlier version keeps only what is part of its digest.
     digests_record_name: bool,
+    digests_json_null: bool,
 }
 
 impl Decoder {
@@ -122,6 +128,7 @@ impl Decoder {
             uses_key: versioned || sink.uses("key"),
             uses_version: versioned || sink.uses("version"),
             digests_record_name: sink.versions == Versions::Delta && sink.uses("type"),
+            digests_json_null: sink.versions == Versions::Delta,
         }
     }
 
@@ -247,7 +254,11 @@ impl Decoder {
             || decoded
                 .as_ref()
                 .is_ok_and(|(json, _)| json.as_deref().is_none_or(jsonb::accepts));
-        let (payload, avro) = if has_payload { decoded? } else { (None, None) };
+        let (mut payload, avro) = if has_payload { decoded? } else { (None, None) };
+        let is_json_null = payload.as_deref() == Some(JSON_NULL);
+        if is_json_null && !self.digests_json_null {
+            payload = None;
+        }
         let opaque_value = record.payload().filter(|_| !has_payload);
         let record_name = avro
             .as_ref()
@@ -264,6 +275,7 @@ impl Decoder {
             record_name: record_name.map(str::to_owned),
             version,
             payload,
+            is_json_null,
             value_digest: opaque_value.map(|value| faster_hex::hex_string(&Sha256::digest(value))),
             original: self
                 .uses_original
@@ -346,6 +358,7 @@ impl Event<'_> {
             avro: self.avro,
             version: self.version.map(owned),
             payload: self.payload.map(owned),
+            is_json_null: self.is_json_null,
             topic: owned(self.topic),
         }
     }
@@ -358,7 +371,7 @@ impl Event<'_> {
     }
 
     pub(in crate::sink) fn is_tombstone(&self) -> bool {
-        self.payload.is_none() && self.value_digest.is_none()
+        self.payload.is_none() && !self.is_json_null && self.value_digest.is_none()
     }
 
     /// The value of the `apply.statement` parameter with this name.
@@ -377,6 +390,7 @@ impl Event<'_> {
             "key" => self.key.as_deref(),
             "type" => self.event_type.as_deref().or(self.record_name.as_deref()),
             "version" => self.version.as_deref(),
+            "payload" if self.is_json_null => Some(JSON_NULL),
             "payload" => self.payload.as_deref(),
             "topic" => Some(&self.topic),
             _ => None,
@@ -412,10 +426,13 @@ pub(in crate::sink) fn wrapping_of(converter: &Converter) -> Wrapping {
 
 /// Decodes a record value as JSON text. A JSON string that contains an object or array is unquoted,
 /// because that is how JsonConverter writes a payload that was already text.
+///
+/// JsonConverter writes a missing value as `null`, and so does Avro's JSON. Other converters write no bytes for
+/// it, so their `null` is the payload itself.
 fn decode_json<'r>(bytes: &'r [u8], converter: &Converter) -> DecodedText<'r> {
     let enveloped = wrapping_of(converter) == Wrapping::JsonWithSchema;
     let value = strip_envelope(utf8(bytes)?, enveloped)?;
-    if value == "null" {
+    if value == JSON_NULL && matches!(converter, Converter::Json(_)) {
         return Ok(None);
     }
     if value.starts_with('"') {
@@ -490,9 +507,25 @@ mod tests {
                 "{value}"
             );
         }
-        assert_eq!(read("null", &Converter::String), Ok(None));
         assert!(read("shipped", &Converter::String).is_err());
         assert!(read("", &Converter::String).is_err());
+    }
+
+    #[test]
+    fn only_a_converters_own_null_is_a_tombstone() {
+        let envelope = r#"{"schema":{"type":"string"},"payload":null}"#;
+        for (written, converter, expected) in [
+            ("null", Converter::String, Some("null")),
+            (" null\n", Converter::String, Some("null")),
+            ("null", Converter::ByteArray, Some("null")),
+            ("null", converter(false), None),
+            ("null", converter(true), None),
+            (envelope, converter(true), None),
+            ("null", PLAIN_JSON, None),
+        ] {
+            let payload = read(written, &converter).unwrap();
+            assert_eq!(payload.as_deref(), expected, "{written}: {converter:?}");
+        }
     }
 
     #[test]

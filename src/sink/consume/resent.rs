@@ -1,11 +1,12 @@
-//! Recognises an Avro event that was resent after its schema had gained optional fields.
+//! Recognises a resent event that the inbox has digested in another form.
 //!
-//! The inbox has a digest of the event's JSON, which now has more members. Digests never change, so
-//! after an id collision the JSON's earlier forms are compared with the stored digest.
+//! An Avro event's JSON has more members once its schema has gained optional fields. Whether a payload of JSON's
+//! `null` was digested depends on the release and on `apply.versions`. Digests never change, so after an id
+//! collision the event's earlier forms are compared with the stored digest.
 
 use std::sync::Arc;
 
-use super::event::Event;
+use super::event::{Event, JSON_NULL};
 use crate::avro::Schema;
 use crate::common::error::Failure;
 use crate::config::SinkConnector;
@@ -26,13 +27,18 @@ pub(in crate::sink) struct AvroValue {
     pub(super) datum: Vec<u8>,
 }
 
+/// Whether the inbox may have `event` with another digest.
+pub(in crate::sink) fn has_earlier_forms(event: &Event<'_>) -> bool {
+    event.avro.is_some() || event.is_json_null
+}
+
 /// The batch with each resent event in the form that the inbox has; `None` if there is no such event.
 pub(in crate::sink) async fn as_first_received<'e>(
     db: &Transactional,
     sink: &SinkConnector,
     events: &[&Event<'e>],
 ) -> Result<Option<Vec<Event<'e>>>, Failure> {
-    if events.iter().all(|event| event.avro.is_none()) {
+    if !events.iter().any(|event| has_earlier_forms(event)) {
         return Ok(None);
     }
     let batch = inbox::encode_batch(sink, events)?;
@@ -90,12 +96,21 @@ fn earlier_forms<'e>(event: &Event<'e>) -> impl Iterator<Item = Event<'e>> {
             .into_iter()
             .chain(earlier.map(Into::into))
     });
-    forms.flat_map(move |payload| {
+    let avro_forms = forms.flat_map(move |payload| {
         types.clone().into_iter().map(move |event_type| Event {
             event_type,
             payload: Some(payload.clone()),
             avro: None,
             ..event.clone()
         })
+    });
+    avro_forms.chain(other_null_form(event))
+}
+
+/// For a payload of JSON's `null`, the event with that payload digested if it is not, and vice versa.
+fn other_null_form<'e>(event: &Event<'e>) -> Option<Event<'e>> {
+    event.is_json_null.then(|| Event {
+        payload: event.payload.is_none().then(|| JSON_NULL.into()),
+        ..event.clone()
     })
 }
