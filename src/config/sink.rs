@@ -8,7 +8,9 @@ use super::properties::SINK;
 use super::settings::{Settings, View};
 use super::syntax::java;
 use super::syntax::statement::{Parameter, SqlType, Statement};
-use super::validated::{DeadLetters, EventHeaders, SinkConnector, Topics, Versions, Worker};
+use super::validated::{
+    DeadLetters, EventHeaders, ExplicitConverters, SinkConnector, Topics, Versions, Worker,
+};
 use super::{connector, converters, errors, kafka, value};
 
 /// What `apply.statement` may name.
@@ -77,6 +79,11 @@ pub(super) fn read(
         batch_size: view.number("batch.size"),
         tasks: view.number("tasks.max"),
         converters: converters::read(settings, worker_settings, findings),
+        explicit_converters: ExplicitConverters {
+            key: settings.get("key.converter").is_some(),
+            value: settings.get("value.converter").is_some(),
+            header: settings.get("header.converter").is_some(),
+        },
         consumer,
         producer: kafka::producer(settings, worker_settings, &worker.client, findings),
         errors,

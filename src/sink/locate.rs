@@ -5,8 +5,8 @@ use std::collections::{HashMap, HashSet};
 use rdkafka::Message as _;
 use rdkafka::message::OwnedMessage;
 
-use super::apply::inbox::{self, ATTEMPT};
-use super::consume::event::{Decoder, Event};
+use super::apply::inbox;
+use super::consume::event::Decoder;
 use super::consume::resent;
 use super::dlq::{SinkLetter, letters};
 use super::position::history::IdSuffix;
@@ -123,32 +123,13 @@ async fn consistent_records<'r>(
         let Ok(event) = decoder.read(record, IdSuffix::default()) else {
             continue;
         };
-        match contradicts_inbox(db, sink, &event).await {
-            Ok(false) => drop(consistent.insert(coordinates(record))),
+        match resent::first_collision(db, sink, &[&event]).await {
+            Ok(None) => drop(consistent.insert(coordinates(record))),
             Err(failure) if failure.class() != Class::Poison => return Err(failure),
             _ => {}
         }
     }
     Ok(consistent)
-}
-
-async fn contradicts_inbox(
-    db: &Transactional,
-    sink: &SinkConnector,
-    event: &Event<'_>,
-) -> Result<bool, Failure> {
-    let resent = resent::as_first_received(db, sink, &[event]).await?;
-    let batch = inbox::encode_batch(sink, &[resent.as_ref().map_or(event, |events| &events[0])])?;
-    for statement in [inbox::differing_digests(sink), inbox::differing_keys(sink)] {
-        if !db
-            .transact(db.unnamed(ATTEMPT, statement).rows(&[Some(&batch)]))
-            .await?
-            .is_empty()
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 type Letters = HashMap<String, Vec<FoundLetter<SinkLetter>>>;

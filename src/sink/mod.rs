@@ -40,7 +40,7 @@ use crate::observability::{About, Direction, State, Telemetry};
 pub(crate) use apply::retention::check_inbox_retention;
 pub(crate) use apply::row_security::explain as explain_row_security;
 use check::mismatch::Mismatches;
-pub(crate) use check::mismatch::check_records;
+pub(crate) use check::sample::check_records;
 pub(crate) use check::trial::check_backlog;
 pub(crate) use check::{check, check_topics};
 use consume::offset_client::SharedOffsetClient;

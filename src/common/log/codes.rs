@@ -380,7 +380,7 @@ log_codes! {
     SinkDatabaseRestored = "sink_database_restored", "sink-offsets.md#offsets-and-restores";
     /// A topic of the sink was recreated, truncated or replaced by a copy.
     SinkTopicReplaced = "sink_topic_replaced", "sink-reference.md#mirrors-and-truncated-logs";
-    /// The records lack a key, a header or the format that the sink expects.
+    /// The records lack the header with the id or the version that the sink expects.
     SinkRecordsMismatch = "sink_records_mismatch", "sink-reference.md#warnings";
     /// The inbox has ids from another header than `apply.id.header`.
     SinkIdHeaderChanged = "sink_id_header_changed", "sink-reference.md#event-ids";

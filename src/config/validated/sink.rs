@@ -34,6 +34,7 @@ pub(crate) struct SinkConnector {
     pub(crate) tasks: usize,
     /// Converters that wrote the records, worker defaults applied.
     pub(crate) converters: Converters,
+    pub(crate) explicit_converters: ExplicitConverters,
     /// Consumer properties: worker `consumer.*` overlaid with `consumer.override.*`, Java names, with
     /// `group.id`, `bootstrap.servers` and (as a fallback) the worker's security settings.
     pub(crate) consumer: KafkaProperties,
@@ -41,6 +42,14 @@ pub(crate) struct SinkConnector {
     pub(crate) producer: KafkaProperties,
     /// `errors.*`.
     pub(crate) errors: ErrorPolicy,
+}
+
+/// Which converters the sink's own configuration names, as opposed to its worker's or the default.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ExplicitConverters {
+    pub(crate) key: bool,
+    pub(crate) value: bool,
+    pub(crate) header: bool,
 }
 
 /// The names of the headers with an event's id, type and version.

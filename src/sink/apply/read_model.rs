@@ -26,7 +26,7 @@ use crate::common::error::{Class, Failure};
 use crate::config::{SinkConnector, Versions};
 use crate::postgres::{Query, Transactional, is_refusal, sqlstate};
 use crate::sink::consume::event::Event;
-use crate::sink::consume::resent;
+use crate::sink::consume::{needs, resent};
 use crate::sink::position::store::{self, OffsetChanges, OffsetWriter};
 
 /// The statement timeout is meant for one event. After a transaction that takes longer than the
@@ -204,6 +204,13 @@ impl ReadModel {
         events: &[&Event<'_>],
         removed: &[Event<'static>],
     ) -> Result<Applied, Box<Rejection>> {
+        if let Some(unfit) = needs::first_unfit(&self.db, &self.sink, events).await? {
+            return Err(Box::new(Rejection {
+                failure: unfit.failure,
+                index: Some(unfit.index),
+                waited: None,
+            }));
+        }
         let outcome = self.apply_unchanged(changes, events, removed).await;
         let is_collision = |it: &Rejection| sqlstate(&it.failure) == Some(COLLISION);
         if outcome.as_ref().is_err_and(|it| is_collision(it))
@@ -331,6 +338,9 @@ impl ReadModel {
         // In a conflict with the running sink, this transaction ends before a deadlock is detected.
         const TIMEOUTS: &str =
             "SET LOCAL lock_timeout = '200ms'; SET LOCAL statement_timeout = '5s'";
+        if let Some(unfit) = needs::first_unfit(&self.db, &self.sink, events).await? {
+            return Err(unfit.failure);
+        }
         let batch = inbox::encode_batch(&self.sink, events)?;
         let accepting = async {
             self.db.session().run(ATTEMPT, TIMEOUTS).await?;

@@ -12,6 +12,7 @@ use crate::common::error::Failure;
 use crate::config::{SinkConnector, Versions};
 use crate::postgres::{Transactional, literal};
 use crate::sink::consume::event::{Event, wrapping_of};
+use crate::sink::consume::needs;
 use crate::sink::consume::original::Original;
 
 const NOT_KEPT: &str = "began to wait for an earlier version before apply.statement used :headers or \
@@ -133,7 +134,7 @@ pub(super) fn require_parameters(sink: &SinkConnector, event: &Event<'_>) -> Res
     if event.value_digest.is_some() && sink.needs_payload() {
         return Err(Failure::poison("the record is not valid JSON"));
     }
-    Ok(())
+    needs::require(sink, event)
 }
 
 /// The warning of `walpost check` about waiting events without an original.

@@ -1,245 +1,217 @@
-//! Warns of records that a sink would consume although they lack what it needs.
+//! The warnings of a sink: what can make its read model wrong, although no single record is known to be wrong.
 //!
-//! A warning applies if none of a topic's records has met the need, or the last 20 have not, and ends with
-//! the next record that meets it. For a strict need, one record is enough, and the warning lasts until the
-//! connector restarts.
+//! A record that is known to be wrong is poison instead; see `consume::needs`.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use std::time::Duration;
+use std::collections::HashMap;
 
-use rdkafka::Message as _;
-use rdkafka::message::OwnedMessage;
-use tokio_util::sync::CancellationToken;
-
-use super::needs::{self, Need};
-use crate::common::check_result::{Outcome, name_topics};
 use crate::common::diagnostic::Diagnostic;
-use crate::common::error::Failure;
 use crate::common::log::{CodedMessage, LogCode};
-use crate::config::SinkConnector;
-use crate::kafka::{Offsets, scan_ranges, spawn_detached};
-use crate::sink::consume::event::{Decoder, Event};
-use crate::sink::consume::group::settings;
-use crate::sink::consume::offset_client::OffsetClient;
-use crate::sink::position::history::IdSuffix;
+use crate::config::{SinkConnector, Statement, Versions};
+use crate::sink::consume::event::Event;
 
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
-const SAMPLED_PARTITIONS: usize = 100;
-const SAMPLED_OFFSETS: i64 = 20;
-/// A partition's sample ends with the record that exceeds its share of this.
-const SAMPLED_BYTES: usize = 8 << 20;
-
-/// What the events so far, and the catalog, have shown.
+/// What the events since the connector's start, and the catalog, have shown.
 pub(in crate::sink) struct Mismatches {
-    /// Each need, and whether its warning was logged.
-    needs: Vec<(Need, bool)>,
-    /// For each topic, one tally per need.
-    topics: BTreeMap<String, Vec<Tally>>,
+    headers: Vec<ExpectedHeader>,
     /// Of `targets::durability_warning`.
     pub(in crate::sink) durability: Option<Diagnostic>,
     /// Of `id_header::change_warning`.
     pub(in crate::sink) id_header: Option<String>,
 }
 
-/// How the records of one topic have met one need.
-#[derive(Debug, Clone, Copy, Default)]
-struct Tally {
-    was_met: bool,
-    /// The records that have failed it: all if the need is strict, or else those since it was last met.
-    failures: i64,
+/// A header that the sink is configured to use, but without which it still applies an event.
+struct ExpectedHeader {
+    is_in: fn(&Event<'_>) -> bool,
+    /// One record without the header does harm. Otherwise the sink may get records of both kinds, and warns only
+    /// until a record has the header.
+    is_needed_in_each: bool,
+    /// The warning, whose summary follows the topic's name.
+    problem: Diagnostic,
+    was_present: bool,
+    /// The topic of the first record without the header.
+    missing_in: Option<String>,
 }
 
-impl Tally {
-    fn add(&mut self, is_met: bool, is_strict: bool) {
-        self.was_met |= is_met;
-        match (is_met, is_strict) {
-            (false, _) => self.failures += 1,
-            (true, false) => self.failures = 0,
-            (true, true) => {}
+impl ExpectedHeader {
+    fn observe(&mut self, event: &Event<'_>) {
+        if (self.is_in)(event) {
+            self.was_present = true;
+        } else if self.missing_in.is_none() {
+            self.missing_in = Some(event.topic.to_string());
         }
     }
 
-    /// A topic may mix records with and without a part. If a whole sample lacks the part, its producer has
-    /// stopped sending it.
-    fn is_unmet(self, is_strict: bool) -> bool {
-        self.failures >= SAMPLED_OFFSETS || self.failures > 0 && (is_strict || !self.was_met)
+    fn warning(&self) -> Option<Diagnostic> {
+        let topic = self.missing_in.as_ref()?;
+        if self.was_present && !self.is_needed_in_each {
+            return None;
+        }
+        Some(Diagnostic {
+            summary: format!("records of topic {topic:?} {}", self.problem.summary),
+            ..self.problem.clone()
+        })
     }
 }
 
 impl Mismatches {
     pub(in crate::sink) fn new(sink: &SinkConnector) -> Self {
+        let headers = [expected_version(sink), expected_id(sink)];
         Self {
-            needs: needs::of(sink).into_iter().map(|it| (it, false)).collect(),
-            topics: BTreeMap::new(),
+            headers: headers.into_iter().flatten().collect(),
             durability: None,
             id_header: None,
         }
     }
 
-    /// Returns `None` if `events` change no warning, or else those that arise for the first time.
-    /// Tombstones prove nothing.
+    /// Returns `None` if `events` change no warning, or else the new warnings. Tombstones prove nothing.
     pub(in crate::sink) fn observe(&mut self, events: &[&Event<'_>]) -> Option<Vec<Diagnostic>> {
         let mut has_changed = false;
-        let count = self.needs.len();
-        for run in events.chunk_by(|one, next| one.topic == next.topic) {
-            let tallies = self
-                .topics
-                .entry(run[0].topic.to_string())
-                .or_insert_with(|| vec![Tally::default(); self.needs.len()]);
-            for ((need, _), tally) in self.needs.iter_mut().zip(tallies) {
-                let before = tally.is_unmet(need.is_strict);
-                for event in run.iter().filter(|event| !event.is_tombstone()) {
-                    if let Some(is_met) = need.is_met_by(event) {
-                        tally.add(is_met, need.is_strict);
-                    }
-                }
-                has_changed |= before != tally.is_unmet(need.is_strict);
+        let mut new = Vec::new();
+        for header in &mut self.headers {
+            let before = header.warning();
+            for event in events.iter().filter(|event| !event.is_tombstone()) {
+                header.observe(event);
+            }
+            let after = header.warning();
+            if after != before {
+                has_changed = true;
+                new.extend(after);
             }
         }
-        let is_new = |index: usize| {
-            let warning = self.warning(index)?;
-            (!std::mem::replace(&mut self.needs[index].1, true)).then_some(warning)
-        };
-        has_changed.then(|| (0..count).filter_map(is_new).collect())
-    }
-
-    fn warning(&self, index: usize) -> Option<Diagnostic> {
-        let need = &self.needs[index].0;
-        let unmet = self
-            .topics
-            .iter()
-            .filter(|(_, all)| all[index].is_unmet(need.is_strict));
-        let topics = Vec::from_iter(unmet.map(|(topic, _)| topic.clone()));
-        (!topics.is_empty()).then(|| Diagnostic {
-            summary: format!(
-                "records of {} {}",
-                name_topics(&topics),
-                need.problem.summary
-            ),
-            ..need.problem.clone()
-        })
+        has_changed.then_some(new)
     }
 
     /// The warnings that apply now.
     pub(in crate::sink) fn current(&self) -> Vec<CodedMessage> {
-        let of_records = (0..self.needs.len()).filter_map(|index| self.warning(index));
-        let coded = |code: LogCode| move |text: String| CodedMessage::new(code, text);
-        let durability = self.durability.clone();
-        let id_header = self.id_header.clone();
-        of_records
-            .map(|warning| CodedMessage::new(LogCode::SinkRecordsMismatch, warning))
-            .chain(durability.map(|warning| CodedMessage::new(LogCode::SinkTableUnlogged, warning)))
-            .chain(id_header.map(coded(LogCode::SinkIdHeaderChanged)))
-            .collect()
+        let mut warnings = Vec::new();
+        for warning in self.headers.iter().filter_map(ExpectedHeader::warning) {
+            warnings.push(CodedMessage::new(LogCode::SinkRecordsMismatch, warning));
+        }
+        if let Some(warning) = self.durability.clone() {
+            warnings.push(CodedMessage::new(LogCode::SinkTableUnlogged, warning));
+        }
+        if let Some(warning) = self.id_header.clone() {
+            warnings.push(CodedMessage::new(LogCode::SinkIdHeaderChanged, warning));
+        }
+        warnings
     }
 }
 
-/// The warnings for the latest records of the sink's topics.
-pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<Outcome>, Failure> {
-    let mut mismatches = Mismatches::new(sink);
-    let cancel = CancellationToken::new();
-    let _stops_reading = cancel.clone().drop_guard();
-    let checking = async {
-        let owned = sink.clone();
-        let sampled = spawn_detached(move || sample(&owned, &cancel)).await;
-        let records = sampled.map_err(|_| Failure::internal("sample the topics"))??;
-        let mut decoder = Decoder::new(sink);
-        let mut events = Vec::new();
-        let mut bytes = 0;
-        let mut undecodable = 0_usize;
-        for record in &records {
-            decoder.fetch_schemas(sink, record).await?;
-            // `trial` decides whether a record that cannot be decoded would stop the sink.
-            if let Ok(event) = decoder.read(record, IdSuffix::default()) {
-                // Avro can expand many times over.
-                bytes += event.size();
-                events.push(event);
-            } else {
-                undecodable += 1;
-            }
-            if bytes > 4 * SAMPLED_BYTES {
-                break;
-            }
-        }
-        mismatches.observe(&Vec::from_iter(&events));
-        let warnings = (0..mismatches.needs.len()).filter_map(|index| mismatches.warning(index));
-        let mut outcomes = Vec::from_iter(warnings.map(Outcome::Warning));
-        if undecodable > 0 {
-            let warning = Diagnostic::new(format!(
-                "{undecodable} of the latest records cannot be decoded, which makes an event poison"
-            ))
-            .detail(
-                "Check the converters and apply.version.header, and read a value that is not JSON with \
-                 :value instead of :payload.",
-            );
-            outcomes.push(Outcome::Warning(warning));
-        }
-        Ok(outcomes)
-    };
-    let checked = tokio::time::timeout(SAMPLE_TIMEOUT, checking).await;
-    checked.unwrap_or_else(|_| {
-        Err(Failure::retriable("sample the topics: timed out").coded(LogCode::KafkaUnreachable))
+fn expected_id(sink: &SinkConnector) -> Option<ExpectedHeader> {
+    let name = sink.headers.custom_id()?;
+    let summary = format!("have no header {name}, so a duplicate is applied again");
+    Some(ExpectedHeader {
+        is_in: |event| event.has_own_id,
+        is_needed_in_each: true,
+        problem: Diagnostic::new(summary).detail("Correct apply.id.header."),
+        was_present: false,
+        missing_in: None,
     })
 }
 
-/// Reads the last records of some partitions, without waiting for open transactions. Blocks.
-fn sample(sink: &SinkConnector, cancel: &CancellationToken) -> Result<Vec<OwnedMessage>, Failure> {
-    let offset_client = OffsetClient::new(sink)?;
-    let mut logs = Vec::from_iter(offset_client.logs(offset_client.partitions(sink)?)?);
-    logs.retain(|(_, log)| log.first < log.end);
-    // Covers as many topics as possible.
-    logs.sort_by_key(|((_, partition), _)| *partition);
-    let mut starts = Offsets::new();
-    let mut ends = Offsets::new();
-    for (topic_partition, log) in logs.into_iter().take(SAMPLED_PARTITIONS) {
-        let start = log.first.max(log.end - SAMPLED_OFFSETS);
-        starts.insert(topic_partition.clone(), start);
-        ends.insert(topic_partition, log.end);
+fn expected_version(sink: &SinkConnector) -> Option<ExpectedHeader> {
+    let mut harms = Vec::new();
+    if sink.uses("version") {
+        harms.push("apply.statement uses :version, which is NULL");
     }
-    let mut settings = settings(sink, "search")?;
-    settings.force("isolation.level", "read_uncommitted");
-    let share = SAMPLED_BYTES / starts.len().max(1);
-    let mut records = Vec::new();
-    let mut sizes = BTreeMap::<_, usize>::new();
-    let ranges = (&starts, &ends);
-    scan_ranges(&settings, ranges, "sample the topics", cancel, |record| {
-        let topic_partition = (record.topic().to_owned(), record.partition());
-        let size = sizes.entry(topic_partition).or_default();
-        *size += record.key_len() + record.payload_len();
-        records.push(record.detach());
-        if *size < share {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
+    match sink.versions {
+        Versions::None => {}
+        Versions::Delta => harms.push("apply.versions=delta cannot order them"),
+        Versions::Snapshot => harms.push("apply.versions=snapshot cannot skip outdated ones"),
+    }
+    if harms.is_empty() {
+        return None;
+    }
+    let name = &sink.headers.version;
+    let summary = format!("have no header {name}, so {}", harms.join(", and "));
+    let remedy = format!(
+        "Add version:header:{name} to the source's table.fields.additional.placement, set the version in \
+         every outbox row, and repair the rows that were written without one. If another header has the \
+         version, set apply.version.header."
+    );
+    Some(ExpectedHeader {
+        is_in: |event| event.version.is_some(),
+        is_needed_in_each: compares_unchecked_version(&sink.statement),
+        problem: Diagnostic::new(summary).detail(remedy),
+        was_present: false,
+        missing_in: None,
+    })
+}
+
+/// The statement in lower case, without white space and the operators that only look like `<` or `>`.
+fn condensed(statement: &Statement) -> String {
+    let sql: String = statement.sql.to_lowercase().split_whitespace().collect();
+    let others = ["->>", "->", "#>>", "#>", "=>", "<>", "@>", "<@"].iter();
+    others.fold(sql, |sql, operator| sql.replace(operator, "."))
+}
+
+/// Whether the statement uses `:version` and a comparison, without testing it for NULL. A single
+/// NULL can then freeze a row for good.
+fn compares_unchecked_version(statement: &Statement) -> bool {
+    let Some(index) = statement
+        .parameters
+        .iter()
+        .position(|it| it.name == "version")
+    else {
+        return false;
+    };
+    let sql = condensed(statement);
+    let version = format!("${}", index + 1);
+    let tests = [format!("{version}is"), format!("coalesce({version}")];
+    sql.contains(['<', '>']) && !tests.iter().any(|test| sql.contains(test))
+}
+
+/// A comparison that excludes equality skips every event after the first if the header is, say, the
+/// version of a schema. With `apply.versions`, the inbox rejects such events.
+pub(super) fn repeated_versions(sink: &SinkConnector, events: &[Event<'_>]) -> Option<Diagnostic> {
+    let sql = condensed(&sink.statement);
+    let excludes_equal = sql.replace("<=", "").replace(">=", "").contains(['<', '>']);
+    if !excludes_equal || !sink.uses("version") || sink.versions != Versions::None {
+        return None;
+    }
+    let mut contents = HashMap::new();
+    for event in events.iter().filter(|event| !event.is_tombstone()) {
+        let (Some(key), Some(version)) = (&event.key, &event.version) else {
+            continue;
+        };
+        let content = (&event.payload, &event.value_digest);
+        let earlier = contents.insert((&event.topic, key, version), content);
+        // A duplicate repeats its version too.
+        if earlier.is_some_and(|earlier| earlier != content) {
+            let summary = format!(
+                "records of topic {:?} repeat a key's version with another payload, so a comparison with \
+                 :version skips them",
+                event.topic
+            );
+            let remedy = "Send a version that increases with each event of a key.";
+            return Some(Diagnostic::new(summary).detail(remedy));
         }
-    })?;
-    Ok(records)
+    }
+    None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Parameter, SqlType};
 
     #[test]
-    fn a_need_is_unmet_if_it_is_strict_was_never_met_or_is_no_longer_met() {
-        let stopped = format!("+{}", "-".repeat(20));
-        for (records, is_strict, expected) in [
-            ("", true, false),
-            ("-", false, true),
-            ("--+", false, false),
-            ("+-+--", false, false),
-            (&stopped[..20], false, false),
-            (&stopped, false, true),
-            (&format!("{stopped}+"), false, false),
-            ("++", true, false),
-            ("+-+", true, true),
+    fn a_comparison_needs_every_version_unless_the_statement_tests_for_null() {
+        let offered = ["payload", "version"].map(|name| Parameter::new(name, SqlType::Text));
+        for (sql, expected) in [
+            ("UPDATE t SET a = :payload->>'a' WHERE v < :version", true),
+            ("UPDATE t SET a = :payload->>'a', v = :version", false),
+            ("UPDATE t SET a = :payload WHERE v < 1", false),
+            (
+                "UPDATE t SET a = 1 WHERE :version IS NULL OR v < :version",
+                false,
+            ),
+            (
+                "UPDATE t SET a = 1 WHERE v <= COALESCE( :version, v)",
+                false,
+            ),
         ] {
-            let mut tally = Tally::default();
-            records
-                .chars()
-                .for_each(|record| tally.add(record == '+', is_strict));
-            assert_eq!(tally.is_unmet(is_strict), expected, "{records}");
+            let statement = Statement::new(sql, &offered).unwrap();
+            assert_eq!(compares_unchecked_version(&statement), expected, "{sql}");
         }
     }
 }

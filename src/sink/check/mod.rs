@@ -2,9 +2,8 @@
 
 pub(super) mod id_header;
 pub(super) mod mismatch;
-mod needs;
-mod placeholder;
 pub(super) mod rebuild;
+pub(super) mod sample;
 pub(super) mod trial;
 
 use super::apply::targets::durability_warning;

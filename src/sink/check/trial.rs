@@ -14,6 +14,7 @@ use rdkafka::topic_partition_list::Offset;
 use tokio_util::sync::CancellationToken;
 
 use crate::common::check_result::{Checks, Outcome, Subject};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::config::{SinkConnector, poison_advice};
 use crate::kafka::{Offsets, scan_ranges};
@@ -86,7 +87,8 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
                 events.push(event);
             }
             Err(undecodable) => {
-                outcome = Err(poison(record, &undecodable.id, &undecodable.to_string()));
+                let reason = Diagnostic::new(undecodable.to_string());
+                outcome = Err(poison(record, &undecodable.id, reason));
                 break;
             }
         }
@@ -103,19 +105,20 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
         Ok(Some((index, failure))) => Err(poison(
             &backlog.records[index].0,
             &events[index].id,
-            &failure.to_string(),
+            failure.diagnostic(),
         )),
         Err(failure) => outcome.and(Err(failure)),
     }
 }
 
-fn poison(record: &OwnedMessage, id: &str, reason: &str) -> Failure {
-    Failure::poison(format!(
-        "event {id:?}, topic {:?}, partition {}, offset {}: {reason}",
+fn poison(record: &OwnedMessage, id: &str, reason: Diagnostic) -> Failure {
+    let event = format!(
+        "event {id:?}, topic {:?}, partition {}, offset {}",
         record.topic(),
         record.partition(),
         record.offset()
-    ))
+    );
+    Failure::of(Class::Poison, reason.within(&event))
 }
 
 /// Where the partitions would resume, except those that would start at their end.

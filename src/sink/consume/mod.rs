@@ -4,6 +4,7 @@ pub(super) mod assignment;
 pub(super) mod event;
 pub(super) mod group;
 mod membership;
+pub(super) mod needs;
 pub(super) mod offset_client;
 pub(super) mod original;
 pub(super) mod resent;

@@ -54,6 +54,29 @@ pub(in crate::sink) async fn as_first_received<'e>(
     Ok(replaced)
 }
 
+/// The index of the first event whose id the inbox has with another key, or with content that is none of its forms.
+pub(in crate::sink) async fn first_collision(
+    db: &Transactional,
+    sink: &SinkConnector,
+    events: &[&Event<'_>],
+) -> Result<Option<usize>, Failure> {
+    if events.is_empty() {
+        return Ok(None);
+    }
+    let batch = match as_first_received(db, sink, events).await? {
+        Some(resent) => inbox::encode_batch(sink, &resent.iter().collect::<Vec<_>>())?,
+        None => inbox::encode_batch(sink, events)?,
+    };
+    let mut indexes = Vec::new();
+    for statement in [inbox::differing_digests(sink), inbox::differing_keys(sink)] {
+        let query = db.unnamed(ATTEMPT, statement);
+        for row in db.transact(query.rows(&[Some(&batch)])).await? {
+            indexes.push(usize::try_from(row.get::<_, i64>(0) - 1).unwrap_or_default());
+        }
+    }
+    Ok(indexes.into_iter().min())
+}
+
 /// The form of `event` that has `digest`.
 async fn find_form<'e>(
     db: &Transactional,

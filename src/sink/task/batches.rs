@@ -248,17 +248,18 @@ impl Task {
         let rejected = self.rejected(record, Cause::Poison, &reason);
         if let Some(waited) = waited {
             // The event that released the rejected one is retried, this time without it.
-            removed.blocks.extend(self.reject(RejectedEvent {
+            let released = RejectedEvent {
                 content: LetterContent::WaitingEvent(&waited),
                 id: &waited.id,
                 ..rejected
-            })?);
+            };
+            removed.blocks.extend(self.reject(&failure, released)?);
             removed.events.push(*waited);
             return Ok(());
         }
         self.emit_spans(&[record], began, Some(&failure));
         let mut changes = OffsetChanges::default();
-        changes.blocks.add.extend(self.reject(rejected)?);
+        changes.blocks.add.extend(self.reject(&failure, rejected)?);
         let advance = batch.prepare(1, &self.context.sink, &mut changes);
         self.store(&changes)?;
         batch.advance(assignment, advance);
@@ -361,14 +362,16 @@ impl Task {
                 let rejected = rejection.waited.as_deref().unwrap_or(&event);
                 let key = rejected.key.as_deref();
                 let key = key.filter(|_| blocks::is_enabled(&self.context.sink));
-                changes.blocks.add.extend(self.reject(RejectedEvent {
+                let letter = RejectedEvent {
                     content: LetterContent::WaitingEvent(rejected),
                     origin,
                     id: &rejected.id,
                     cause: Cause::Poison,
                     reason: &rejection.failure.to_string(),
                     aggregate: key.map(|key| Aggregate::of(key.as_bytes())),
-                })?);
+                };
+                let block = self.reject(&rejection.failure, letter)?;
+                changes.blocks.add.extend(block);
                 match rejection.waited {
                     Some(waited) => removed.push(*waited),
                     None => events.clear(),

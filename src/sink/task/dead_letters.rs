@@ -148,14 +148,19 @@ impl Task {
     }
 
     /// Handles a poison event as `errors.*` configure: stops, skips it, or writes a dead-letter record.
-    /// Returns the block to commit.
-    pub(super) fn reject(&mut self, event: RejectedEvent<'_>) -> Result<Option<Block>, Failure> {
+    /// `failure` is the event's reason with its parts, such as the steps of a remedy. Returns the block to commit.
+    pub(super) fn reject(
+        &mut self,
+        failure: &Failure,
+        event: RejectedEvent<'_>,
+    ) -> Result<Option<Block>, Failure> {
         let sink = &self.context.sink;
         let telemetry = &self.context.telemetry;
         let id = event.id;
         let reason = event.reason;
         if !sink.errors.tolerate {
-            return Err(Failure::poison(format!("{event}: {reason}")).of_event(Some(id.to_owned())));
+            let message = failure.diagnostic().within(&event.to_string());
+            return Err(Failure::of(Class::Poison, message).of_event(Some(id.to_owned())));
         }
         telemetry.error(Class::Poison);
         if sink.errors.dead_letters.is_none() {

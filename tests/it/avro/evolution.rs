@@ -109,7 +109,6 @@ fn the_type_falls_back_to_the_name_of_a_record_in_a_union() {
             &[0],
         );
         send(&scene, "order", "b", &[("eventType", "Own")], union, &[0]);
-        send(&scene, "order", "c", &[], optional, &[2]);
         // An event that an earlier release has applied, without a type.
         let connector = avro_sink(&scene, versions).set("apply.statement", statement);
         let accept = format!(
@@ -118,7 +117,7 @@ fn the_type_falls_back_to_the_name_of_a_record_in_a_union() {
         );
         scene.sql(&accept);
         let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
-        let mut expected = json!({"a1": "Placed", "a2": "Paid", "b0": "Own", "c0": null});
+        let mut expected = json!({"a1": "Placed", "a2": "Paid", "b0": "Own"});
         expect_view(&mut scene, &expected);
         send(&scene, "order", "d", &[("id", "D")], union, &[2]);
         send(&scene, "order", "e", &[], union, &[2]);
@@ -126,6 +125,8 @@ fn the_type_falls_back_to_the_name_of_a_record_in_a_union() {
         expect_view(&mut scene, &expected);
         let typed = json!({"payload": {}, "type": "Placed"});
         assert_eq!(has_digest(&mut scene, &typed), versions == "delta");
-        walpost.stop();
+        // The name of an optional record is no event type.
+        send(&scene, "order", "c", &[], optional, &[2]);
+        walpost.expect_exit(4, &["the record has no header eventType"]);
     }
 }

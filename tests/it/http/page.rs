@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::takeover::distributed;
 use crate::publish::restart::Load;
-use crate::sink::{EFFECT, VIEW};
+use crate::sink::{UNTYPED_EFFECT, VIEW};
 use crate::sql::file;
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::{PAYLOAD_MARKER, no_secret};
@@ -157,7 +157,6 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     let mut scene = Scene::new("night");
     let fleet = fleet(&mut scene);
     let mut walpost = Walpost::start(&scene.worker(), &fleet.iter().collect::<Vec<_>>())
-        .allowing("uses :type")
         .allowing("not a valid topic name")
         .allowing("no table of database");
     browser.open(&address(&mut walpost));
@@ -251,7 +250,7 @@ pub(super) fn fleet(scene: &mut Scene) -> [Connector; 5] {
             ("connection.url", &url),
             ("connection.username", postgres::USER),
             ("connection.password", postgres::PASSWORD),
-            ("apply.statement", EFFECT),
+            ("apply.statement", UNTYPED_EFFECT),
         ],
     );
     let check = Connector::new(

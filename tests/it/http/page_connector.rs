@@ -76,8 +76,7 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     let [orders, _, _, view, check] = fleet(&mut scene);
     scene.sql("delete from outbox");
     let orders = orders.named(ODD_NAME).set("verify.interval.ms", "5000");
-    let mut walpost =
-        Walpost::start(&scene.worker(), &[&orders, &view, &check]).allowing("uses :type");
+    let mut walpost = Walpost::start(&scene.worker(), &[&orders, &view, &check]);
     insert(&mut scene, 1, "order");
     scene.tail("order").at_least(1);
     let root = behind_prefix(walpost.port());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::page::inspect;
 use super::verdict::status_with;
 use crate::changes::{self, ORDERS};
-use crate::sink::{EFFECT, VIEW};
+use crate::sink::{UNTYPED_EFFECT, VIEW};
 use crate::sql::file;
 use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::command::run;
@@ -45,7 +45,7 @@ fn start_three(scene: &mut Scene) -> Walpost {
             ("connection.url", &url),
             ("connection.username", postgres::USER),
             ("connection.password", postgres::PASSWORD),
-            ("apply.statement", EFFECT),
+            ("apply.statement", UNTYPED_EFFECT),
         ],
     );
     let view = with_letters(view, "view-letters");

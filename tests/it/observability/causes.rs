@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::sink::{self, EFFECT};
+use crate::sink::{self, UNTYPED_EFFECT};
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::run_files;
 use crate::support::kafka::Options;
@@ -64,14 +64,15 @@ fn a_missing_topic_is_named_until_it_is_created() {
     });
 
     let view = sink::with("view", Postgres::shared(), scene.kafka.clone());
-    let reader = sink::sink(&view, EFFECT).set("topics", &topic);
+    let reader = sink::sink(&view, UNTYPED_EFFECT).set("topics", &topic);
     let mut reader = Walpost::start(&view.worker(), &[&reader]).allowing_any_warning();
     wait::until("the sink names the topic", wait::SOON, || {
         is_named(&mut reader, "correct its name")
     });
 
     let other = sink::with("pattern", Postgres::shared(), scene.kafka.clone());
-    let pattern = (sink::sink(&other, EFFECT).without("topics")).set("topics.regex", "typo.*");
+    let pattern =
+        (sink::sink(&other, UNTYPED_EFFECT).without("topics")).set("topics.regex", "typo.*");
     let mut pattern = Walpost::start(&other.worker(), &[&pattern]).allowing_any_warning();
     wait::until("the sink names its pattern", wait::SOON, || {
         (obstacles(&mut pattern).iter()).any(|it| names(it, "topics.regex", "correct its name"))

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use crate::reconcile::reconciliation;
-use crate::sink::{EFFECT, VIEW, sink};
+use crate::sink::{UNTYPED_EFFECT, VIEW, sink};
 use crate::sql::file;
 use crate::support::plain::plain;
 use crate::support::prometheus::{Prometheus, program};
@@ -161,7 +161,7 @@ impl Everything {
         let (loading, relay) = loading_source(&mut scene);
         let files: [&Connector; 6] = [
             &source,
-            &sink(&scene, EFFECT),
+            &sink(&scene, UNTYPED_EFFECT),
             &compare,
             &failing,
             &marking,

@@ -106,6 +106,11 @@ fn later_events_follow_a_dead_letter_and_are_replayed_in_order() {
          alter table effect add constraint second check (event_id <> 'A4')"
     ));
     it.set("connection.username", &role);
+    // With `:key`, a record without a key would be poison.
+    it.set(
+        "apply.statement",
+        "insert into effect (event_id, key, status) values (:id, left(:id, 1), :payload->>'status')",
+    );
     it.set(
         "topics",
         &format!("{},{}", it.scene.topic("loan"), it.scene.topic("fee")),
@@ -127,9 +132,9 @@ fn later_events_follow_a_dead_letter_and_are_replayed_in_order() {
         ("A1", OK),
         ("B2", OK),
     ]);
-    let mut walpost = it.start().allowing("have no key");
+    let mut walpost = it.start();
     it.expect("B", "B1 B2");
-    it.expect("", "N2");
+    it.expect("N", "N2");
     it.expect_blocks(2);
     walpost.stop();
     let mut walpost = it.start();

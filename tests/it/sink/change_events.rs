@@ -1,14 +1,13 @@
 //! A sink reports the traps of Debezium's format, and its advice gets past them.
 
 use crate::changes::{self, JSON_CONVERTER};
-use crate::http::verdict::status_with;
 use crate::sink::sink;
 use crate::support::command::{run, run_files};
 use crate::support::scene::file;
 use crate::support::{Connector, Scene, Walpost, wait};
 
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
-const REMEDY: &str = "REPLICA IDENTITY FULL";
+const REMEDY: &str = "Make apply.statement keep the old value";
 
 /// A table for each form of the placeholder, with its column's type and a large value.
 const FORMS: [(&str, &str, &str); 6] = [
@@ -68,7 +67,7 @@ pub(crate) fn assert_check_finds_each_placeholder(
     walpost.stop();
 
     let reading = |table: &str| converters(sink_of(&scene, table, "select :payload"));
-    let warned = FORMS.map(|(table, ..)| reading(table));
+    let stopping = FORMS.map(|(table, ..)| reading(table));
     let aware = format!("select :payload -- ignores {PLACEHOLDER}");
     let quiet = [
         reading("orders"),
@@ -79,12 +78,12 @@ pub(crate) fn assert_check_finds_each_placeholder(
             .named("ids")
             .set("apply.statement", "select :id"),
     ];
-    for (sinks, is_warned) in [(&warned[..], true), (&quiet[..], false)] {
+    for (sinks, exit_code) in [(&stopping[..], 4), (&quiet[..], 0)] {
         for sink in sinks {
-            let checked = run_files(&["check"], &scene.worker(), &[sink]).expect(0);
+            let checked = run_files(&["check"], &scene.worker(), &[sink]).expect(exit_code);
             let report = checked.findings();
             assert!(!report.contains("not checked"), "{report}");
-            assert_eq!(report.contains(REMEDY), is_warned, "{report}");
+            assert_eq!(report.contains(REMEDY), exit_code == 4, "{report}");
         }
     }
 }
@@ -104,7 +103,7 @@ fn check_finds_each_placeholder_in_an_unwrapped_row() {
 }
 
 #[test]
-fn a_sink_that_stores_the_placeholder_asks_for_attention_until_its_advice_is_followed() {
+fn a_sink_stops_before_it_stores_the_placeholder_until_its_advice_is_followed() {
     const COPY: &str =
         "insert into copy select (:payload->'after'->>'id')::int, :payload->'after'->>'note'
         on conflict (id) do update set note = excluded.note";
@@ -120,29 +119,21 @@ fn a_sink_that_stores_the_placeholder_asks_for_attention_until_its_advice_is_fol
     };
     let source = changes::with_placeholder(changes::connector(&scene));
     let copy = sink_of(&scene, "orders", COPY);
-    let mut walpost = Walpost::start(&scene.worker(), &[&source, &copy]).allowing(REMEDY);
-    walpost.wait_ready();
-    wait_for_copy(&mut scene, "length(note) = 5000");
-    assert!(!walpost.log().contains("sink_records_mismatch"));
-    scene.sql("update orders set n = 1");
-    assert!(walpost.wait_code("sink_records_mismatch").contains(REMEDY));
-    let address = format!("127.0.0.1:{}", walpost.port());
-    let url = format!("http://{address}");
-    status_with(&address, REMEDY);
-    run(&["status", &url]).expect(3);
-    wait_for_copy(&mut scene, &format!("note = '{PLACEHOLDER}'"));
-
-    scene.sql(&format!("alter table orders {REMEDY}"));
-    let table = "public.orders";
-    run(&["snapshot", &source.name, "--table", table, "--url", &url]).expect(0);
-    wait_for_copy(&mut scene, "length(note) = 5000");
+    let mut walpost = Walpost::start(&scene.worker(), &[&source]);
+    walpost.wait_streaming();
+    scene.sql("update orders set n = 1; insert into orders values (2)");
+    let position = scene.position();
+    scene.wait_confirmed(position);
     walpost.stop();
-    let mut walpost = Walpost::start(&scene.worker(), &[&source, &copy]);
-    walpost.wait_ready();
-    scene.sql("update orders set n = 2; insert into orders values (2)");
+    Walpost::start(&scene.worker(), &[&copy]).expect_exit(4, &[REMEDY]);
+    wait_for_copy(&mut scene, "length(note) = 5000");
+
+    let keeping =
+        format!("case excluded.note when '{PLACEHOLDER}' then copy.note else excluded.note end");
+    let copy = copy.set("apply.statement", &COPY.replace("excluded.note", &keeping));
+    let mut walpost = Walpost::start(&scene.worker(), &[&copy]);
     wait_for_copy(&mut scene, "id = 2");
     wait_for_copy(&mut scene, "length(note) = 5000");
-    status_with(&format!("127.0.0.1:{}", walpost.port()), "All is well");
     walpost.stop();
 }
 

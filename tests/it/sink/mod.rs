@@ -5,6 +5,7 @@ pub(crate) mod change_events;
 mod dlq;
 mod events;
 mod foreign_keys;
+mod formats;
 mod headers;
 mod offsets;
 mod poison_messages;

@@ -1,7 +1,7 @@
 //! What makes a read model wrong without an error is a warning in `check`, the log and the status.
 
 use crate::http::verdict::status_with;
-use crate::sink::{UNTYPED_EFFECT, UPSERT, Writer, expect_effects, scene, sink};
+use crate::sink::{UNTYPED_EFFECT, UPSERT, Writer, scene, sink};
 use crate::support::command::run_files;
 use crate::support::{Connector, Postgres, Scene, Walpost, wait};
 
@@ -84,43 +84,15 @@ fn a_version_that_never_changes_is_reported_but_a_duplicate_is_not() {
 }
 
 #[test]
-fn quoted_or_missing_keys_are_reported() {
-    const QUOTES: &str = ":key includes the quotes";
-    let mut scene = scene("keys");
-    let (writer, connector) = (Writer::new(&scene, 1), sink(&scene, UNTYPED_EFFECT));
+fn check_warns_of_recent_records_that_do_not_fit_also_where_the_sink_would_not_stop() {
+    let scene = scene("keys");
+    let writer = Writer::new(&scene, 1);
+    let tolerant = sink(&scene, UNTYPED_EFFECT).set("errors.tolerance", "all");
     writer.raw(&[], |record| record.key("\"PRIVATE\""));
-    warns(&scene, &connector, QUOTES);
-    let json = (connector.clone())
-        .set(
-            "key.converter",
-            "org.apache.kafka.connect.json.JsonConverter",
-        )
-        .set("key.converter.schemas.enable", "false");
-    assert_eq!(warnings(&scene, &json), "");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing(QUOTES);
-    expect_effects(&mut scene, 1);
-    wait_status(&mut walpost, QUOTES);
-    walpost.wait_log(QUOTES);
-    walpost.stop();
-
-    let envelope = r#"{"schema":{"type":"string"},"payload":"PRIVATE"}"#;
-    writer.raw(&[], |record| record.key(envelope));
-    warns(&scene, &json, "keys in JsonConverter envelopes");
-    for _ in 0..20 {
-        writer.raw(&[], |mut record| {
-            record.key = None;
-            record
-        });
-    }
-    warns(
-        &scene,
-        &connector,
-        "have no key, so apply.statement uses :key",
-    );
-    let keyless = sink(&scene, "insert into effect (event_id) values (:id)");
-    assert_eq!(warnings(&scene, &keyless), "");
+    warns(&scene, &tolerant, "the key has JsonConverter's quotes");
     writer.raw(&[("version", &b"first"[..])], |record| record);
-    run_files(&["check"], &scene.worker(), &[&sink(&scene, UPSERT)])
+    let versioned = sink(&scene, "insert into effect (version) values (:version)");
+    run_files(&["check"], &scene.worker(), &[&versioned])
         .expect(4)
         .says(&[
             "1 of the latest records",
