@@ -5,7 +5,8 @@
 //!
 //! `task` is the main loop. `position` decides where a partition resumes, `consume` fetches and decodes its
 //! records, and `apply` writes them to the read model. `dlq` has the rejected ones, with the keys that they
-//! block. `check` finds what would stop a sink, and `monitor` reports its lag.
+//! block. `check` finds what would stop a sink, and `monitor` reports its lag. `growth` keeps each key's order
+//! after a topic has gained partitions.
 //!
 //! - Topic id and next offset commit conditionally on the offset at which the batch began. That fences a zombie
 //!   and detects a restore.
@@ -20,6 +21,7 @@ mod check;
 mod consume;
 mod credentials;
 mod dlq;
+mod growth;
 mod locate;
 mod monitor;
 mod position;

@@ -376,6 +376,8 @@ log_codes! {
     SinkRecordsDeleted = "sink_records_deleted", "sink-reference.md#where-a-sink-resumes";
     /// The sink cannot tell where to resume.
     SinkPositionAmbiguous = "sink_position_ambiguous", "sink-offsets.md#set-offsets";
+    /// A topic of the sink has gained partitions, and its backlog is merged or needs one task.
+    SinkPartitionsAdded = "sink_partitions_added", "sink-reference.md#where-a-sink-resumes";
     /// The sink's database is being restored, or has lost its latest commits.
     SinkDatabaseRestored = "sink_database_restored", "sink-offsets.md#offsets-and-restores";
     /// A topic of the sink was recreated, truncated or replaced by a copy.

@@ -29,8 +29,11 @@ use crate::sink::position::{Checkpoint, Position, TopicId, TopicPartition};
 /// Decoded bytes at which a batch is full.
 pub(in crate::sink) const BATCH_BYTES: usize = 2 << 20;
 
-/// Records that a blocked partition buffers before it is paused.
+/// Records that a blocked or held partition buffers before it is paused.
 const MAX_BLOCKED_RECORDS: usize = 500;
+
+/// The longest poll while a limit holds a record back, since no record announces that it can be raised.
+const HELD_POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A Kafka record and the event decoded from it.
 pub(in crate::sink) struct Record<'g> {
@@ -75,6 +78,14 @@ impl PartitionBatch<'_> {
     }
 }
 
+/// Where an active partition stands.
+pub(in crate::sink) struct PartitionHead {
+    pub(in crate::sink) topic_partition: TopicPartition,
+    pub(in crate::sink) position: Position,
+    /// The offset of its first buffered record.
+    pub(in crate::sink) buffered: Option<i64>,
+}
+
 /// A partition that is being fetched.
 struct ActivePartition<'g> {
     checkpoint: Checkpoint,
@@ -85,10 +96,24 @@ struct ActivePartition<'g> {
     fetched: i64,
     records: Vec<Record<'g>>,
     blocked: Option<Blocked>,
+    /// The records from this offset on are held back, because earlier ones of their keys may be in other partitions.
+    limit: Option<i64>,
     is_paused: bool,
 }
 
 impl ActivePartition<'_> {
+    fn holds_back(&self, record: &Record<'_>) -> bool {
+        self.limit
+            .is_some_and(|limit| record.message.offset() >= limit)
+    }
+
+    /// Whether its next record is held back.
+    fn is_held(&self) -> bool {
+        self.records
+            .first()
+            .is_some_and(|record| self.holds_back(record))
+    }
+
     /// Whether a record before the stored offset shows that the log is not the one that was applied.
     fn is_contradicted_by(&mut self, message: &BorrowedMessage<'_>, sink: &SinkConnector) -> bool {
         let offset = message.offset();
@@ -120,6 +145,8 @@ pub(in crate::sink) struct Assignment<'g> {
     /// The topics that this consumer has read, and when their ids were last verified.
     pub(in crate::sink) topic_ids: BTreeMap<String, TopicId>,
     pub(in crate::sink) verified_at: Option<Instant>,
+    /// How many partitions each topic had when one of them was last started.
+    pub(in crate::sink) partition_counts: BTreeMap<String, usize>,
     /// Records and bytes fetched for the next batch.
     buffered: (usize, usize),
     /// Reused, so that a lookup allocates nothing.
@@ -138,6 +165,7 @@ impl<'g> Assignment<'g> {
             partitions: BTreeMap::new(),
             topic_ids: BTreeMap::new(),
             verified_at: None,
+            partition_counts: BTreeMap::new(),
             buffered: (0, 0),
             key: TopicPartition::default(),
         }
@@ -154,6 +182,33 @@ impl<'g> Assignment<'g> {
     ) -> impl Iterator<Item = (&TopicPartition, &Checkpoint)> {
         self.active()
             .map(|(topic_partition, active)| (topic_partition, &active.checkpoint))
+    }
+
+    pub(in crate::sink) fn owns(&self, topic_partition: &TopicPartition) -> bool {
+        self.partitions.contains_key(topic_partition)
+    }
+
+    /// The active partitions of `topic`.
+    pub(in crate::sink) fn heads(&self, topic: &str) -> Vec<PartitionHead> {
+        self.active()
+            .filter(|(topic_partition, _)| topic_partition.0 == topic)
+            .map(|(topic_partition, active)| PartitionHead {
+                topic_partition: topic_partition.clone(),
+                position: active.checkpoint.position,
+                buffered: active.records.first().map(|record| record.message.offset()),
+            })
+            .collect()
+    }
+
+    /// Holds back an active partition's records from the offset `limit` on.
+    pub(in crate::sink) fn set_limit(
+        &mut self,
+        topic_partition: &TopicPartition,
+        limit: Option<i64>,
+    ) {
+        if let Some(Some(active)) = self.partitions.get_mut(topic_partition) {
+            active.limit = limit;
+        }
     }
 
     /// The assigned partitions whose offsets have yet to be read from the database.
@@ -196,6 +251,7 @@ impl<'g> Assignment<'g> {
                 unverified,
                 records: Vec::new(),
                 blocked: None,
+                limit: None,
                 is_paused: false,
             };
             self.partitions.insert(topic_partition, Some(active));
@@ -237,6 +293,10 @@ impl<'g> Assignment<'g> {
             .active()
             .filter(|(_, active)| !active.records.is_empty())
         {
+            if active.is_held() {
+                timeout = timeout.min(HELD_POLL_TIMEOUT);
+                continue;
+            }
             let retry_in = |it: &Blocked| it.retry_at.saturating_duration_since(Instant::now());
             timeout = timeout.min(active.blocked.as_ref().map_or(Duration::ZERO, retry_in));
         }
@@ -296,7 +356,7 @@ impl<'g> Assignment<'g> {
     }
 
     /// Decodes and buffers a record, or keeps it undecoded if it lacks a schema. Ignores duplicates
-    /// and inactive partitions, and pauses a blocked partition whose buffer is full.
+    /// and inactive partitions, and pauses a blocked or held partition whose buffer is full.
     fn buffer(&mut self, message: BorrowedMessage<'g>, lacks_schema: bool) -> Result<(), Failure> {
         message.topic().clone_into(&mut self.key.0);
         self.key.1 = message.partition();
@@ -323,8 +383,9 @@ impl<'g> Assignment<'g> {
             block: None,
         };
         self.buffered = (self.buffered.0 + 1, self.buffered.1 + record.decoded_size());
+        let must_wait = active.blocked.is_some() || active.holds_back(&record);
         active.records.push(record);
-        if active.blocked.is_some() && !active.is_paused {
+        if must_wait && !active.is_paused {
             let bytes: usize = active.records.iter().map(Record::decoded_size).sum();
             if active.records.len() >= MAX_BLOCKED_RECORDS || bytes >= BATCH_BYTES / 8 {
                 self.group.pause([&self.key])?;
@@ -334,8 +395,8 @@ impl<'g> Assignment<'g> {
         Ok(())
     }
 
-    /// Removes and returns the buffered records by partition, except those of blocked partitions
-    /// whose retry is not due.
+    /// Removes and returns the buffered records by partition, except those that are held back, and
+    /// those of blocked partitions whose retry is not due.
     pub(in crate::sink) fn take_ready(&mut self) -> Result<Vec<PartitionBatch<'g>>, Failure> {
         self.buffered = (0, 0);
         let mut batches = Vec::new();
@@ -346,12 +407,18 @@ impl<'g> Assignment<'g> {
                 if std::mem::take(&mut active.is_paused) {
                     self.group.resume([topic_partition])?;
                 }
-            } else if active.blocked.as_ref().is_none_or(|it| it.retry_at <= now) {
+            } else if !active.is_held()
+                && active.blocked.as_ref().is_none_or(|it| it.retry_at <= now)
+            {
+                let ready = active
+                    .records
+                    .partition_point(|record| !active.holds_back(record));
+                let held = active.records.split_off(ready);
                 batches.push(PartitionBatch {
                     topic_partition: topic_partition.clone(),
                     from: active.checkpoint.position,
                     history: active.history.clone(),
-                    records: std::mem::take(&mut active.records),
+                    records: std::mem::replace(&mut active.records, held),
                     blocked: active.blocked.take(),
                 });
             }
@@ -420,6 +487,11 @@ impl<'g> Assignment<'g> {
                     Some(CodedMessage::new(
                         LogCode::KafkaTransactionOpen,
                         "a producer's open transaction blocks the search for the sink's position",
+                    ))
+                } else if active.as_ref().is_some_and(ActivePartition::is_held) {
+                    Some(CodedMessage::new(
+                        LogCode::SinkPartitionsAdded,
+                        "the topic has gained partitions; waiting for earlier records in its other partitions",
                     ))
                 } else {
                     blocked.map(|it| CodedMessage::new(LogCode::SinkParentAwaited, &it.cause))

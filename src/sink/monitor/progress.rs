@@ -124,7 +124,8 @@ impl StallClocks {
         let stalls = task.partitions.iter().filter_map(|(topic_partition, partition)| {
             let &(next, since) = self.0.get(topic_partition)?;
             // A readable partition may only be waiting for its turn in a backlog.
-            let is_readable = next.is_some() && partition.blocked.is_none() && !unstable.contains(topic_partition);
+            let is_blocked = partition.blocked.as_ref().is_some_and(|cause| cause.code != LogCode::SinkPartitionsAdded);
+            let is_readable = next.is_some() && !is_blocked && !unstable.contains(topic_partition);
             let since = since.max(task.saturated_at.filter(|_| is_readable).unwrap_or(since));
             if since.elapsed() < STALL_THRESHOLD {
                 return None;

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use super::history::History;
 use super::legacy_metadata::InboxEvidence;
 use super::resume::set_offsets_step;
-use super::{Checkpoint, PartitionLog, Position, TopicPartition};
+use super::{Checkpoint, PartitionLog, Position, TopicId, TopicPartition};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::config::{EventHeaders, Parameter, SinkConnector, SqlType, Statement, Versions};
@@ -60,6 +60,11 @@ fn start_key(topic_partition: &TopicPartition) -> String {
 /// The key of the partition count with which a topic was first seen.
 fn count_key(topic_partition: &TopicPartition, log: &PartitionLog) -> String {
     format!("{}:{}:partitions", topic_partition.0, log.topic_id)
+}
+
+/// The key of a topic's last growth.
+fn growth_key(topic: &str, id: TopicId) -> String {
+    format!("{topic}:{id}:growth")
 }
 
 /// The offset rows of one sink, by key.
@@ -160,6 +165,25 @@ impl StoredOffsets {
 
     pub(in crate::sink) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The partition count with which a topic was first seen. Where that was not stored, the offset rows show it.
+    pub(in crate::sink) fn first_partition_count(
+        &self,
+        topic: &str,
+        log: &PartitionLog,
+    ) -> Option<usize> {
+        if let Some(count) = self.0.get(&count_key(&(topic.to_owned(), 0), log)) {
+            return count.parse().ok();
+        }
+        (1..=log.partitions).rev().find(|count| {
+            let row = self.get(&(topic.to_owned(), *count as i32 - 1));
+            matches!(row, Ok(Some(row)) if row.position.topic_id.matches(log.topic_id))
+        })
+    }
+
+    pub(in crate::sink) fn growth(&self, topic: &str, id: TopicId) -> Option<&str> {
+        self.0.get(&growth_key(topic, id)).map(String::as_str)
     }
 
     /// Whether a partition was added after the sink had begun to read its topic.
@@ -291,6 +315,18 @@ impl OffsetChanges {
             self.rows
                 .insert(key, (None, log.partitions.to_string(), false));
         }
+    }
+
+    /// Replaces a topic's last growth, provided that its row still has the value in `stored`.
+    pub(in crate::sink) fn set_growth(
+        &mut self,
+        stored: &StoredOffsets,
+        topic: &str,
+        id: TopicId,
+        value: String,
+    ) {
+        let old = stored.growth(topic, id).map(str::to_owned);
+        self.rows.insert(growth_key(topic, id), (old, value, false));
     }
 
     /// Replaces a partition's checkpoint, provided that its rows still have the values in `stored`.

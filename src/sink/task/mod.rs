@@ -1,16 +1,18 @@
 //! A task: one member of the consumer group with one database connection.
 //!
 //! This file has the main loop and its retries, `offsets` keeps the database, consumer and topics
-//! consistent, `batches` applies records, `foreign_keys` has them wait for their parents, and `dead_letters`
-//! handles the rejected ones. While the database is unavailable, the task stays in the consumer group with
-//! its partitions paused.
+//! consistent, `batches` applies records, `foreign_keys` has them wait for their parents, `merges` for
+//! their key's earlier records, and `dead_letters` handles the rejected ones. While the database is
+//! unavailable, the task stays in the consumer group with its partitions paused.
 
 mod batches;
 mod dead_letters;
 mod foreign_keys;
+mod merges;
 mod offsets;
 mod warnings;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,6 +35,7 @@ use crate::observability::State;
 use crate::outbound::backoff::Backoff;
 use crate::outbound::traces::{Operation, Tracer};
 use crate::postgres::{Transactional, sqlstate};
+use merges::Merge;
 
 /// The poll timeout, which also bounds how long a stop request goes unnoticed.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -85,6 +88,10 @@ pub(super) struct Task {
     batch_limit: usize,
     /// The last batch had a record of a blocked key.
     meets_blocks: bool,
+    /// By topic. They outlast a rebalance, which a growth always causes.
+    merges: BTreeMap<String, Merge>,
+    /// The task has not started all its partitions since it began or was paused.
+    is_starting: bool,
     resolve_timer: Interval,
     commit_timer: Interval,
     check_timer: Interval,
@@ -116,6 +123,8 @@ impl Task {
             is_commit_failing: false,
             schema_error_since: None,
             meets_blocks: false,
+            merges: BTreeMap::new(),
+            is_starting: true,
             resolve_timer: Interval::new(POLL_TIMEOUT),
             commit_timer: Interval::new(Duration::from_secs(1)),
             check_timer: Interval::new(Duration::from_secs(2)),
@@ -192,6 +201,7 @@ impl Task {
                 .map_err(Failure::once_worked)?;
         }
         self.start_unresolved(assignment)?;
+        self.limit_merged_topics(assignment)?;
         assignment.fill(self.batch_limit, POLL_TIMEOUT)?;
         if self.context.control.is_paused() {
             return Ok(());
@@ -211,6 +221,8 @@ impl Task {
     /// stopped.
     fn wait_while_paused(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
         assignment.suspend()?;
+        self.merges.clear();
+        self.is_starting = true;
         while self.context.control.is_paused() && !self.is_stopping() {
             self.context.telemetry.state(State::Paused);
             self.idle(assignment, POLL_TIMEOUT)?;

@@ -112,6 +112,9 @@ impl Task {
             &logs,
             searches,
         ))?;
+        if !self.track_growth(assignment, &stored, &logs)? {
+            return Ok(());
+        }
         let checkpoints = || resume::checkpoints(&resumptions).zip(logs.values());
         // Once the database has a new topic's id, a mirror's offset would pass for a deliberate move.
         let translated = checkpoints().filter(|((topic_partition, _), log)| {
@@ -158,7 +161,7 @@ impl Task {
         Ok(())
     }
 
-    /// Checks that no topic was deleted or recreated since its offsets were stored. Returns
+    /// Checks that no topic was deleted, recreated or grown since its offsets were stored. Returns
     /// `false`, and suspends all partitions, if one was or Kafka is unavailable. librdkafka
     /// continues in a recreated topic at the old offset, and its records carry no topic id.
     pub(super) fn verify_topics(
@@ -193,6 +196,16 @@ impl Task {
                 assignment.group.state().needs_replacement = true;
                 return assignment.suspend().map(|()| false);
             }
+        }
+        let watched = assignment.partition_counts.len();
+        assignment.partition_counts.retain(|topic, count| {
+            topics
+                .get(topic)
+                .is_none_or(|now| now.leaders.len() <= *count)
+        });
+        if assignment.partition_counts.len() < watched {
+            // The partitions store the growth when they start again.
+            return assignment.suspend().map(|()| false);
         }
         assignment.verified_at = Some(Instant::now());
         Ok(true)
@@ -296,11 +309,12 @@ impl Task {
         if !resume::is_stored(&stored, assignment.checkpoints())? {
             return Err(Fenced::failure());
         }
+        self.finish_merges(assignment, &stored)?;
         self.release_repaired(assignment)
     }
 
     /// Reconnects if the idle database connection was closed, for example by a failover.
-    fn reconnect_if_closed(&mut self) -> Result<(), Failure> {
+    pub(super) fn reconnect_if_closed(&mut self) -> Result<(), Failure> {
         if self.runtime.block_on(self.read_model()?.is_closed()) {
             self.read_model = None;
             self.connect()?;

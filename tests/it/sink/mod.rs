@@ -6,6 +6,7 @@ mod dlq;
 mod events;
 mod foreign_keys;
 mod formats;
+mod growth;
 mod headers;
 mod offsets;
 mod poison_messages;

@@ -121,7 +121,9 @@ fn latest_holds_for_the_very_first_start_only() {
         scene.kafka.topics()[&scene.topic("loan")] == 4
     });
     let writer = Writer::to(&scene, "loan");
-    (0..4).for_each(|partition| writer.raw(&[], |record| record.partition(partition)));
+    for (partition, key) in (0..).zip(["A", "B", "C", "D"]) {
+        writer.raw(&[], |record| record.partition(partition).key(key));
+    }
     let mut walpost = walpost.again();
     expect_effects(&mut scene, 4);
     assert_eq!(

@@ -1,0 +1,260 @@
+//! Keeps each key's records in order after a topic has gained partitions.
+//!
+//! Keys then move, also between the old partitions, at a time that each producer chooses. While a *merge* is
+//! pending, a task therefore reads ahead in all partitions of the topic, and applies a record only once the
+//! earlier records of its key are applied. That reads every record twice, so it is done only after a growth.
+//!
+//! This file has what the database stores, `backlog` reads ahead, and `window` orders what was read.
+
+pub(super) mod backlog;
+pub(super) mod window;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use crate::common::diagnostic::Step;
+use crate::common::error::Failure;
+use crate::common::log::LogCode;
+use crate::config::{SinkConnector, Versions};
+use crate::postgres::Transactional;
+use crate::sink::consume::offset_client::OffsetClient;
+use crate::sink::position::store::{OffsetChanges, StoredOffsets};
+use crate::sink::position::{PartitionLog, TopicId, TopicPartition};
+use backlog::TopicBacklog;
+
+/// For how long a producer may use the old partition count. Kafka's clients refresh it every five minutes.
+const PRODUCER_DELAY_MS: i64 = 6 * 60 * 1000;
+
+/// The last growth of a topic. It is stored with the offsets, so that a restore brings an unfinished merge back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Growth {
+    pub(super) partitions: usize,
+    /// `None` once the merge has ended.
+    merge: Option<PendingMerge>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct PendingMerge {
+    /// The partition count before the first growth that this merge covers.
+    old_partitions: usize,
+    /// When every producer has the new count, in milliseconds since the Unix epoch.
+    until_ms: i64,
+    /// The end offset of each partition after that time. The merge ends when all are reached.
+    ends: Option<Vec<i64>>,
+}
+
+/// A topic whose merge is pending.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct GrownTopic {
+    pub(super) name: String,
+    pub(super) id: TopicId,
+    pub(super) old_partitions: usize,
+    pub(super) partitions: usize,
+}
+
+impl GrownTopic {
+    /// The offset before which the database has applied a partition's records.
+    pub(super) fn stored_offset(
+        &self,
+        stored: &StoredOffsets,
+        number: i32,
+    ) -> Result<i64, Failure> {
+        Ok(match stored.get(&(self.name.clone(), number))? {
+            Some(row) if row.position.topic_id.matches(self.id) => row.position.next,
+            _ => 0,
+        })
+    }
+}
+
+impl Growth {
+    pub(super) fn stored(stored: &StoredOffsets, topic: &str, id: TopicId) -> Option<Self> {
+        serde_json::from_str(stored.growth(topic, id)?).ok()
+    }
+
+    /// The topic's last growth, which is a new one if `log` has more partitions than the database knows of.
+    pub(super) fn current(
+        stored: &StoredOffsets,
+        topic: &str,
+        log: &PartitionLog,
+        now_ms: i64,
+    ) -> Option<Self> {
+        let last = Self::stored(stored, topic, log.topic_id);
+        let known = match &last {
+            Some(growth) => growth.partitions,
+            None => stored.first_partition_count(topic, log)?,
+        };
+        if log.partitions <= known {
+            return last;
+        }
+        let unfinished = last.and_then(|growth| growth.merge);
+        Some(Self {
+            partitions: log.partitions,
+            merge: Some(PendingMerge {
+                old_partitions: unfinished.map_or(known, |merge| merge.old_partitions),
+                until_ms: now_ms + PRODUCER_DELAY_MS,
+                ends: None,
+            }),
+        })
+    }
+
+    /// The write that stores this growth; `None` if `stored` has it already.
+    pub(super) fn changes(
+        &self,
+        stored: &StoredOffsets,
+        topic: &str,
+        id: TopicId,
+    ) -> Option<OffsetChanges> {
+        if Self::stored(stored, topic, id).as_ref() == Some(self) {
+            return None;
+        }
+        let mut changes = OffsetChanges::default();
+        changes.set_growth(stored, topic, id, serde_json::json!(self).to_string());
+        Some(changes)
+    }
+
+    pub(super) fn pending(&self, topic: &str, id: TopicId) -> Option<GrownTopic> {
+        Some(GrownTopic {
+            name: topic.to_owned(),
+            id,
+            old_partitions: self.merge.as_ref()?.old_partitions,
+            partitions: self.partitions,
+        })
+    }
+
+    /// Whether no producer uses the old partition count any longer.
+    pub(super) fn is_known_to_producers(&self, now_ms: i64) -> bool {
+        self.merge
+            .as_ref()
+            .is_none_or(|merge| now_ms >= merge.until_ms)
+    }
+
+    /// Fixes the offsets at which the merge ends, and ends it if they are reached. `backlog` must have been looked
+    /// up after [`Growth::is_known_to_producers`].
+    pub(super) fn advance(&mut self, backlog: &TopicBacklog) {
+        let Some(merge) = &mut self.merge else { return };
+        let ends = merge.ends.get_or_insert_with(|| backlog.ends());
+        if backlog.has_reached(ends) {
+            self.merge = None;
+        }
+    }
+}
+
+pub(super) fn now_ms() -> i64 {
+    rdkafka::Timestamp::now().to_millis().unwrap_or(0)
+}
+
+/// The log of one partition of each topic, which has the topic's id and partition count.
+pub(super) fn by_topic(
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> BTreeMap<&str, &PartitionLog> {
+    logs.iter()
+        .map(|((topic, _), log)| (topic.as_str(), log))
+        .collect()
+}
+
+/// Whether the read model depends on the order in which a key's events arrive.
+pub(super) fn depends_on_order(sink: &SinkConnector) -> bool {
+    sink.versions == Versions::None
+}
+
+/// Stops a sink with several tasks, which would merge a backlog slowly, by waiting for each other's commits.
+pub(super) fn needs_one_task(topic: &GrownTopic) -> Failure {
+    Failure::config(format!(
+        "topic {:?} has gained partitions while the sink has a backlog",
+        topic.name
+    ))
+    .detail(format!(
+        "It has grown from {} to {} partitions, so a key's events can be in two of them. One task merges that \
+         backlog by its timestamps, but the sink has several tasks or processes.",
+        topic.old_partitions, topic.partitions
+    ))
+    .step(Step::temporary_setting(
+        "Run the sink in one process and with one task, until it has caught up",
+        "tasks.max",
+        "1",
+    ))
+    .coded(LogCode::SinkPartitionsAdded)
+}
+
+/// Fails if a start would stop with [`needs_one_task`] because of `tasks.max`.
+pub(super) async fn check_tasks(
+    sink: &SinkConnector,
+    db: &Transactional,
+    cancel: CancellationToken,
+) -> Result<(), Failure> {
+    if sink.tasks == 1 || !depends_on_order(sink) {
+        return Ok(());
+    }
+    let stored = StoredOffsets::read(db, sink).await?;
+    let lookup = move |client: &OffsetClient, sink: &SinkConnector| {
+        let logs = client.all_logs(sink)?;
+        for (name, log) in by_topic(&logs) {
+            let growth = Growth::current(&stored, name, log, now_ms());
+            let Some(topic) = growth.and_then(|growth| growth.pending(name, log.topic_id)) else {
+                continue;
+            };
+            let backlog = TopicBacklog::look_up(client, &stored, &topic)?;
+            if (backlog.is_large() && backlog.has_unread_added_partition())
+                || backlog.read(sink, &cancel)?.has_moved_keys()
+            {
+                return Err(needs_one_task(&topic));
+            }
+        }
+        Ok(())
+    };
+    OffsetClient::new(sink)?.run_once(sink, lookup).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: TopicId = TopicId(0xa);
+
+    /// The old and the new partition count of the pending merge. `ID` in the rows stands for the topic's id.
+    fn pending(rows: &[(&str, &str)], partitions: usize) -> Option<(usize, usize)> {
+        let id = ID.to_string();
+        let stored: StoredOffsets = rows
+            .iter()
+            .map(|(key, value)| (key.replace("ID", &id), value.replace("ID", &id)))
+            .collect();
+        let log = PartitionLog {
+            topic_id: ID,
+            partitions,
+            first: 0,
+            end: 0,
+            commit: None,
+        };
+        let topic = Growth::current(&stored, "t", &log, 0)?.pending("t", ID)?;
+        Some((topic.old_partitions, topic.partitions))
+    }
+
+    #[test]
+    fn only_more_partitions_than_the_database_knows_of_are_a_growth() {
+        assert_eq!(pending(&[], 12), None, "a first start");
+        let counted = [("t:ID:partitions", "2")];
+        assert_eq!(pending(&counted, 2), None);
+        assert_eq!(pending(&counted, 3), Some((2, 3)));
+        let uncounted = [("t:1", "ID 7"), ("t:1:start", "0 false")];
+        assert_eq!(pending(&uncounted, 2), None);
+        assert_eq!(pending(&uncounted, 3), Some((2, 3)));
+        let recreated = [("t:1", "b 7"), ("t:1:start", "0 false")];
+        assert_eq!(pending(&recreated, 3), None);
+    }
+
+    #[test]
+    fn a_second_growth_extends_an_unfinished_merge() {
+        let merging =
+            r#"{"partitions":3,"merge":{"old_partitions":2,"until_ms":5,"ends":[1,2,3]}}"#;
+        let merging = [("t:ID:partitions", "2"), ("t:ID:growth", merging)];
+        assert_eq!(pending(&merging, 3), Some((2, 3)));
+        assert_eq!(pending(&merging, 2), Some((2, 3)), "outdated metadata");
+        assert_eq!(pending(&merging, 4), Some((2, 4)));
+        let merged = r#"{"partitions":3,"merge":null}"#;
+        let merged = [("t:ID:partitions", "2"), ("t:ID:growth", merged)];
+        assert_eq!(pending(&merged, 3), None);
+        assert_eq!(pending(&merged, 4), Some((3, 4)));
+    }
+}

@@ -1,0 +1,122 @@
+//! A topic gains partitions, which moves keys to the new partitions and between the old ones.
+
+use std::time::Duration;
+
+use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
+use crate::support::command::run_files;
+use crate::support::{Scene, Walpost, wait};
+
+/// Counts the effects that came after a later event of their key.
+const OVERTAKEN: &str = "select count(*) from (
+        select substr(event_id, 2)::int < lag(substr(event_id, 2)::int) over (partition by key order by place)
+        from effect
+    ) as effects (is_overtaken) where is_overtaken";
+
+/// Returns a producer that knows the new partitions.
+fn grow(scene: &Scene, partitions: usize) -> Writer {
+    let topic = scene.topic("loan");
+    scene.kafka.grow_topic(&topic, partitions);
+    wait::until("the partitions exist", wait::SOON, || {
+        scene.kafka.topics()[&topic] == partitions
+    });
+    Writer::to(scene, "loan")
+}
+
+#[test]
+fn several_tasks_ask_for_one_which_merges_the_backlog() {
+    let mut scene = scene("merge");
+    let worker = scene.worker();
+    let one = sink(&scene, EFFECT).set("batch.size", "50");
+    let several = one.clone().set("tasks.max", "2");
+    let writer = Writer::new(&scene, 2);
+    writer.events(1, 10);
+    let mut walpost = Walpost::start(&worker, &[&one]);
+    expect_effects(&mut scene, 10);
+    walpost.stop();
+    writer.events(11, 1500);
+    grow(&scene, 3).events(1501, 1600);
+    grow(&scene, 5).events(1601, 1700);
+
+    let advice = ["has gained partitions", "tasks.max=1"];
+    run_files(&["check"], &worker, &[&several])
+        .expect(2)
+        .says(&advice);
+    Walpost::start(&worker, &[&several]).expect_exit(2, &advice);
+    expect_effects(&mut scene, 10);
+
+    // Skips the minutes in which a producer may still use the old partition count.
+    scene.sql(
+        "update inbox set digest = convert_to(
+             jsonb_set(convert_from(digest, 'UTF8')::jsonb, '{merge,until_ms}', '0')::text, 'UTF8')
+         where event_id like '%:growth'",
+    );
+    let mut walpost = Walpost::start(&worker, &[&one]);
+    expect_effects(&mut scene, 1700);
+    assert_eq!(scene.number(OVERTAKEN), Some(0));
+    walpost.wait_log("the merge of the topic's partitions has ended");
+    walpost.stop();
+
+    Writer::to(&scene, "loan").events(1701, 1800);
+    let mut walpost = Walpost::start(&worker, &[&several]);
+    expect_effects(&mut scene, 1800);
+    walpost.stop();
+}
+
+/// The lock delays one partition, so that the other task would overtake it.
+#[test]
+fn running_tasks_wait_for_each_other_when_a_key_moves() {
+    let mut scene = scene("moving");
+    let statement = "insert into effect (event_id, key) select :id, :key
+        where :id <> 'E2' or pg_advisory_xact_lock_shared(1) is not null";
+    let connector = sink(&scene, statement)
+        .set("tasks.max", "2")
+        .set("consumer.override.heartbeat.interval.ms", "100")
+        .set("consumer.override.metadata.max.age.ms", "200");
+    let writer = Writer::new(&scene, 1);
+    writer.raw(&[("id", b"E1")], |record| record.partition(0));
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    expect_effects(&mut scene, 1);
+
+    let writer = grow(&scene, 2);
+    writer.raw(&[("id", b"E0")], |record| record.partition(1).key("first"));
+    expect_effects(&mut scene, 2);
+    scene.sql("select pg_advisory_lock(1)");
+    writer.raw(&[("id", b"E2")], |record| record.partition(0));
+    scene.wait_blocked(1);
+    writer.raw(&[("id", b"E4")], |record| record.partition(1).key("free"));
+    writer.raw(&[("id", b"E3")], |record| record.partition(1));
+    expect_effects(&mut scene, 3);
+    wait::throughout("the moved key waits", Duration::from_secs(1), || {
+        scene.number("select count(*) from effect") == Some(3)
+    });
+    scene.sql("select pg_advisory_unlock(1)");
+    expect_effects(&mut scene, 5);
+    assert_eq!(scene.number(OVERTAKEN), Some(0));
+    walpost.stop();
+}
+
+#[test]
+fn a_partition_that_waits_for_an_orphan_does_not_prevent_its_rejection() {
+    let mut scene = scene("orphaned");
+    scene.sql(
+        "insert into loan (loan_id) values ('ON_LOAN');
+         alter table effect add foreign key (status) references loan",
+    );
+    let connector = sink(&scene, EFFECT)
+        .set("errors.tolerance", "all")
+        .set("apply.foreign.key.timeout.ms", "100");
+    let writer = Writer::new(&scene, 1);
+    writer.raw(&[("id", b"E1")], |record| record);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("E2");
+    expect_effects(&mut scene, 1);
+    walpost.stop();
+    writer.raw(&[("id", b"E2")], |record| {
+        record.payload(r#"{"status": "UNKNOWN"}"#)
+    });
+    writer.raw(&[("id", b"E3")], |record| record);
+    grow(&scene, 2).raw(&[("id", b"E4")], |record| record.partition(1));
+    let mut walpost = walpost.again();
+    expect_effects(&mut scene, 3);
+    assert_eq!(scene.number(OVERTAKEN), Some(0));
+    walpost.stop();
+}
