@@ -19,7 +19,7 @@
 -- SQLSTATE 40001 and the transaction must be retried.
 --
 -- A walpost sink also keeps its Kafka offsets in the table inbox, under the consumer name
--- '__walpost.offsets:<name>'. Deleting those rows makes it read its topics again.
+-- '__walpost.offsets:<name>'. Without those rows, a sink that has run before stops.
 
 -- The rest of this file is one statement, so that an error changes nothing, even in a client that
 -- continues after errors.

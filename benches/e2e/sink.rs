@@ -255,7 +255,8 @@ impl<'o> Bench<'o> {
     /// From the send of a record, by a producer beside the broker, to the commit of its row. Returns the
     /// median in seconds.
     fn latency(&mut self) -> f64 {
-        self.scene.sql("truncate arrival");
+        // Each run has a new name, and would be taken for a rename of the last one.
+        self.scene.sql("truncate arrival, inbox");
         const WARM_UP: u64 = 4 * RATE;
         let statement =
             "insert into arrival values ((:payload->'n')::bigint, (:payload->'sent')::float8)";

@@ -114,6 +114,11 @@ impl Sink {
         }
         let worker = stage.worker(servers);
         stage.start(processes, &worker, &connector, environment);
+        // A backup without offsets would stop the sink for an operator.
+        let offsets = "select '', count(*) from inbox where event_id like '%:start'";
+        wait::until("the sink stores offsets", wait::SOON, || {
+            stage.ask_surely(offsets)[0].1 > 0
+        });
         let direct = servers.kafka.direct_bootstrap();
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         Self {
@@ -515,6 +520,8 @@ fn file(servers: &Servers, stage: &Stage, versions: Versions, topics: &[String])
         ("errors.deadletterqueue.topic.name", &format!("{name}.dlq")),
         ("errors.deadletterqueue.order", "aggregate"),
         ("apply.versions", &versions),
+        // A recreated topic, or a mirror without the last applied records, is a gap. The judge still finds any loss.
+        ("offset.gap.strategy", "skip"),
         ("errors.retry.delay.max.ms", "1000"),
         ("consumer.override.request.timeout.ms", "3000"),
         ("consumer.override.session.timeout.ms", "1500"),

@@ -380,6 +380,10 @@ log_codes! {
     SinkPartitionsAdded = "sink_partitions_added", "sink-reference.md#where-a-sink-resumes";
     /// The sink's database is being restored, or has lost its latest commits.
     SinkDatabaseRestored = "sink_database_restored", "sink-offsets.md#offsets-and-restores";
+    /// The inbox has no offsets of a sink that has run before.
+    SinkOffsetsMissing = "sink_offsets_missing", "sink-offsets.md#offsets-and-restores";
+    /// A new sink may have the statement, topics and inbox of a sink with another name.
+    SinkPossiblyRenamed = "sink_possibly_renamed", "sink-offsets.md#rename-a-sink";
     /// A topic of the sink was recreated, truncated or replaced by a copy.
     SinkTopicReplaced = "sink_topic_replaced", "sink-reference.md#mirrors-and-truncated-logs";
     /// The records lack the header with the id or the version that the sink expects.

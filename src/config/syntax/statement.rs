@@ -99,6 +99,30 @@ impl Statement {
         }
         Ok(Self { sql, parameters })
     }
+
+    /// Its words, strings and other characters, and then the names of its parameters, separated by spaces. White space,
+    /// comments, semicolons and the case of unquoted words do not affect it. Sinks store its hash, so it must not change.
+    pub(crate) fn canonical(&self) -> String {
+        let mut tokens = Vec::new();
+        let mut rest = self.sql.as_str();
+        while !rest.is_empty() {
+            let (token, after) = rest.split_at(passed_over(rest));
+            rest = after;
+            let is_comment = token.starts_with("--") || token.starts_with("/*");
+            if is_comment || token == ";" || token.trim().is_empty() {
+                continue;
+            }
+            if token.chars().all(is_of_word) {
+                tokens.push(token.to_ascii_lowercase());
+            } else {
+                tokens.push(token.to_owned());
+            }
+        }
+        for parameter in &self.parameters {
+            tokens.push(format!(":{}", parameter.name));
+        }
+        tokens.join(" ")
+    }
 }
 
 /// Whether `sql` has the name of `column` as a word or in quotes.
@@ -221,6 +245,23 @@ mod tests {
         let text = "INSERT INTO t VALUES (:key, :payload->>'a', :key::uuid, ARRAY[:n, CASE WHEN :n>0 THEN :n END])";
         let sql = "INSERT INTO t VALUES ($1  , $2      ->>'a', $1  ::uuid, ARRAY[$3, CASE WHEN $3>0 THEN $3 END])";
         assert_eq!(read(text), (sql.to_owned(), vec!["key", "payload", "n"]));
+    }
+
+    #[test]
+    fn formatting_does_not_change_the_canonical_text() {
+        let canonical = |text: &str| Statement::new(text, &OFFERED).unwrap().canonical();
+        let original = canonical("INSERT INTO t VALUES (:key, 'a b')");
+        for (text, is_same) in [
+            ("insert into T\n\tvalues( :key,'a b' );", true),
+            ("INSERT /* new */ INTO t VALUES (:key, 'a b') -- name", true),
+            ("INSERT INTO t VALUES (:key, 'a  b')", false),
+            ("INSERT INTO t VALUES (:key, 'A b')", false),
+            ("INSERT INTO \"T\" VALUES (:key, 'a b')", false),
+            ("INSERT INTO t VALUES (:n, 'a b')", false),
+            ("INSERT INTO u VALUES (:key, 'a b')", false),
+        ] {
+            assert_eq!(canonical(text) == original, is_same, "{text}");
+        }
     }
 
     #[test]

@@ -25,7 +25,8 @@ pub(in crate::sink) fn with_install_step(failure: Failure) -> Failure {
         return failure;
     }
     failure.step(Step::walpost_exactly(
-        "Print the inbox's SQL, and run it in the sink's database",
+        "If the sink is new, or only a part of its inbox is missing, print the inbox's SQL, and run it in the \
+         sink's database",
         &["sql", "inbox"],
     ))
 }

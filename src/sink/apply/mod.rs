@@ -3,6 +3,7 @@
 pub(super) mod bisector;
 pub(super) mod foreign_keys;
 pub(super) mod inbox;
+pub(super) mod inbox_schemas;
 pub(super) mod jsonb;
 pub(super) mod leftovers;
 pub(super) mod read_model;

@@ -18,6 +18,7 @@ use tokio_postgres::Row;
 use tracing::info;
 
 use super::inbox::{self, ATTEMPT};
+use super::inbox_schemas::explain_missing;
 use super::leftovers;
 use super::row_security;
 use super::targets;
@@ -118,10 +119,8 @@ impl ReadModel {
     /// Connects, and has the server validate the statements. Fails while `pg_restore` is connected.
     pub(in crate::sink) async fn open(sink: &SinkConnector) -> Result<Self, Failure> {
         let db = Transactional::connect(&sink.database, &format!("sink {}", sink.name)).await?;
-        let accept = db
-            .validate(ATTEMPT, &inbox::accept(sink))
-            .await
-            .map_err(inbox::with_install_step)?;
+        let accept = db.validate(ATTEMPT, &inbox::accept(sink)).await;
+        let accept = explain_missing(&db, sink, accept).await?;
         let apply = db.validate("apply.statement", &sink.statement).await;
         let apply = row_security::explained(&db, apply).await?;
         let mut combined = None;

@@ -2,7 +2,7 @@
 //!
 //! They are found by name in the statement, and from there through partitions, views, triggers and
 //! functions. A query plan would show neither of the last two, and would wait for locks. Names that
-//! dynamic SQL builds are not found, so the result only ever adds a warning or a hint.
+//! dynamic SQL builds are not found, so the result can be incomplete.
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
@@ -92,6 +92,19 @@ pub(super) fn with_reached(sink: &SinkConnector, server_major: u32, reach: Reach
          JOIN pg_proc p USING (oid) WHERE {followed_functions}) next) ",
         literal(&sink.statement.sql)
     )
+}
+
+/// Whether the statement writes to known tables, and none of them has any data. That needs no privilege on them.
+pub(in crate::sink) async fn are_empty(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<bool, Failure> {
+    let sql = format!(
+        "{}SELECT 1 FROM target HAVING sum(pg_relation_size(oid::regclass)) = 0",
+        with_targets(sink, db.server_major())
+    );
+    let rows = db.rows("read the size of the read model", &sql).await?;
+    Ok(!rows.is_empty())
 }
 
 /// A warning if a crash of Postgres would empty only one of the read model and the inbox.

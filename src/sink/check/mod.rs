@@ -6,6 +6,7 @@ pub(super) mod rebuild;
 pub(super) mod sample;
 pub(super) mod trial;
 
+use super::apply::inbox_schemas::explain_missing;
 use super::apply::targets::durability_warning;
 use super::apply::{inbox, leftovers, row_security, waiting};
 use super::consume::offset_client::OffsetClient;
@@ -52,7 +53,10 @@ pub(crate) async fn check_topics(
     let has_inbox = stored.is_ok();
     let stored = stored.unwrap_or_else(|failure| {
         // A missing inbox has its own finding.
-        checks.add(Subject::Offsets, Outcome::not_checked(&failure));
+        checks.add(
+            Subject::Offsets,
+            Outcome::not_checked(failure.diagnostic().summary),
+        );
         StoredOffsets::default()
     });
     let lookup = move |offset_client: &OffsetClient, sink: &SinkConnector| {
@@ -145,9 +149,8 @@ async fn check_statement(db: &Transactional, statement: &Statement) -> Result<Ou
 /// Checks that `sql/inbox.sql` is installed and that the user has privileges on its tables. The
 /// inbox's functions run with the privileges of their caller.
 async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<Outcome, Failure> {
-    db.validate(inbox::ATTEMPT, &inbox::accept(sink))
-        .await
-        .map_err(inbox::with_install_step)?;
+    let accept = db.validate(inbox::ATTEMPT, &inbox::accept(sink)).await;
+    explain_missing(db, sink, accept).await?;
     let tables = match sink.versions {
         Versions::None => "{inbox}",
         Versions::Snapshot | Versions::Delta => "{inbox,inbox_aggregate,inbox_waiting}",

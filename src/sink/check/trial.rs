@@ -27,8 +27,8 @@ use crate::sink::consume::resent;
 use crate::sink::growth;
 use crate::sink::position::history::IdSuffix;
 use crate::sink::position::resume::{self, Resumptions};
-use crate::sink::position::search;
 use crate::sink::position::store::StoredOffsets;
+use crate::sink::position::{first_start, search};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The partitions share these limits, but each has at least one record read.
@@ -137,8 +137,11 @@ async fn resumptions(
         Ok((stored, logs, searches))
     };
     let (stored, logs, searches) = OffsetClient::new(sink)?.run_once(sink, lookup).await?;
+    if !stored.has_started() {
+        first_start::verify(sink, read_model, &stored, &logs).await?;
+    }
     let mut resumptions = resume::decide(sink, read_model, &stored, &logs, searches).await?;
-    for (topic_partition, _) in resume::starting_at_end(sink, &stored, &logs) {
+    for (topic_partition, _) in first_start::starting_at_end(sink, &stored, &logs) {
         resumptions.remove(topic_partition);
     }
     Ok(resumptions)

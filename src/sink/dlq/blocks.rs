@@ -40,7 +40,7 @@ pub(in crate::sink) fn is_enabled(sink: &SinkConnector) -> bool {
 }
 
 /// The consumer name of the sink's blocks, as an SQL literal.
-fn consumer(sink: &SinkConnector) -> String {
+pub(in crate::sink) fn consumer(sink: &SinkConnector) -> String {
     literal(&format!("__walpost.blocks:{}", sink.name))
 }
 

@@ -7,13 +7,16 @@
 //! `offsets set` has its own marker, which always counts.
 //!
 //! `store` has the offsets in the database, `search` finds them in a log that has changed, and `resume` acts on
-//! the decision.
+//! the decision. Before all that, `first_start` verifies that a sink without any offset is really new.
 
 pub(super) mod applied;
+mod empty_inbox;
+pub(super) mod first_start;
 pub(super) mod history;
 pub(super) mod late_commits;
 mod legacy_metadata;
 pub(super) mod offsets;
+pub(super) mod recreated;
 pub(super) mod rename;
 pub(super) mod resume;
 pub(super) mod search;

@@ -2,11 +2,13 @@
 //! its topics again.
 //!
 //! A renamed sink is rejected instead of adopting its rows automatically, because a predecessor
-//! that still runs would take their loss for a restore.
+//! that still runs would lose them. It is recognized by its consumer group or, since the default group changes with
+//! the name, by its statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::offsets::{inbox_tables, require_empty_group};
+use super::resume::set_offsets_step;
 use super::store::{self, StoredOffsets};
 use super::{PartitionLog, TopicPartition};
 use crate::common::diagnostic::Step;
@@ -15,7 +17,7 @@ use crate::common::log::LogCode;
 use crate::config::SinkConnector;
 use crate::deadletter::Log;
 use crate::postgres::{Transactional, literal};
-use crate::sink::apply::waiting;
+use crate::sink::apply::{targets, waiting};
 use crate::sink::dlq::{blocks, letters};
 
 /// Fails if another sink of this database has read one of the partitions with our consumer group, and
@@ -67,6 +69,90 @@ pub(in crate::sink) async fn reject_if_renamed(
     .coded(LogCode::ConsumerGroupConflict))
 }
 
+/// Fails if another sink of this inbox has applied the same statement to one of the partitions, and no operator has
+/// chosen where this sink begins. `stored` are its own offsets before its first start.
+pub(super) async fn reject_if_statement_was_applied(
+    sink: &SinkConnector,
+    db: &Transactional,
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Result<(), Failure> {
+    if stored.was_reset() {
+        return Ok(());
+    }
+    let mut others = StoredOffsets::read_all(db).await?;
+    others.remove(&sink.name);
+    let Some((name, other)) = predecessor(&others, &store::statement_digest(&sink.statement), logs)
+    else {
+        return Ok(());
+    };
+    let evidence = if other.statement().is_some() {
+        "has applied the same statement to"
+    } else if targets::are_empty(db, sink).await? {
+        // Whatever that sink's statement is, it has left nothing that this one could apply twice.
+        return Ok(());
+    } else {
+        "last ran with an older version, which stored no statement, and may have applied the same one to"
+    };
+    let topics: Vec<String> = shared_topics(other, logs)
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+    let group = other
+        .group()
+        .map_or_else(|| default_group(name), str::to_owned);
+    let keep_group = Step::setting(
+        "If the sink was renamed, give it the consumer group of its old name",
+        "consumer.override.group.id",
+        &group,
+    );
+    let adopt_rows = Step::walpost(
+        "Then stop the old sink, and adopt its offsets and inbox rows",
+        &["offsets", "adopt", &format!("--from={name}")],
+    );
+    let confirm = set_offsets_step(
+        "If it is a second sink instead, confirm that by choosing where it begins, with earliest or latest in \
+         place of OFFSET",
+        &topics,
+        "OFFSET",
+    );
+    Err(Failure::config(format!(
+        "sink {:?} is new, but sink {name:?} {evidence} its topics",
+        sink.name
+    ))
+    .detail(
+        "Offsets and inbox rows are stored under a sink's name, so a renamed sink would apply every event a \
+         second time. Nothing was changed, and the old name still works.",
+    )
+    .steps([keep_group.manual(), adopt_rows.manual(), confirm])
+    .see("docs/sink-offsets.md#rename-a-sink")
+    .coded(LogCode::SinkPossiblyRenamed))
+}
+
+/// One of `others` that shares a topic with the new sink and has the statement `digest`, or else an unknown statement.
+fn predecessor<'o>(
+    others: &'o BTreeMap<String, StoredOffsets>,
+    digest: &str,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Option<(&'o String, &'o StoredOffsets)> {
+    [Some(digest), None].into_iter().find_map(|statement| {
+        others.iter().find(|(_, other)| {
+            other.statement() == statement && !shared_topics(other, logs).is_empty()
+        })
+    })
+}
+
+/// The topics with a partition that `other` has read, and for which the new sink's consumer group has no offset.
+fn shared_topics<'l>(
+    other: &StoredOffsets,
+    logs: &'l BTreeMap<TopicPartition, PartitionLog>,
+) -> BTreeSet<&'l str> {
+    logs.iter()
+        .filter(|(topic_partition, log)| log.commit.is_none() && other.has(topic_partition))
+        .map(|((topic, _), _)| topic.as_str())
+        .collect()
+}
+
 pub(super) fn default_group(name: &str) -> String {
     format!("connect-{name}")
 }
@@ -85,10 +171,14 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
     };
     let db = Transactional::connect(&sink.database, "offsets").await?;
     let all = StoredOffsets::read_all(&db).await?;
-    let Some(stored) = all.get(from) else {
+    let Some(stored) = all.get(from).filter(|stored| stored.has_started()) else {
         return rejected("the database has no offsets of that name");
     };
-    if all.contains_key(&sink.name) {
+    if from == sink.name
+        || all
+            .get(&sink.name)
+            .is_some_and(StoredOffsets::has_positions)
+    {
         let summary = format!("{attempt}: sink {:?} has its own offsets", sink.name);
         return Err(Failure::config(summary).step(
             Step::walpost(
@@ -108,7 +198,7 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
             "a renamed sink must keep its consumer group; set consumer.override.group.id={old_group}"
         ));
     }
-    // A running predecessor would take the loss of its rows for a restore, and apply everything again.
+    // A running predecessor would lose its rows, and an older version would then apply everything again.
     for group in BTreeSet::from([sink.group(), &old_group]) {
         require_empty_group(sink, group, "adopt").await?;
     }
@@ -126,7 +216,12 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
     let rename = |table: &str, from: &str, to: &str| {
         format!("UPDATE {table} SET consumer = {to} WHERE consumer = {from};")
     };
-    let mut sql = rename("inbox", &store::consumer(&old), &store::consumer(sink));
+    // A reset, or a start without partitions, has left rows under the new name.
+    let mut sql = format!(
+        "DELETE FROM inbox WHERE consumer = {};",
+        store::consumer(sink)
+    );
+    sql += &rename("inbox", &store::consumer(&old), &store::consumer(sink));
     sql += &rename("inbox", &waiting::consumer(&old), &waiting::consumer(sink));
     for table in inbox_tables(&db, sink).await? {
         sql += &rename(table, &literal(from), &literal(&sink.name));
@@ -138,4 +233,49 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
         "sink {:?} has adopted the offsets and inbox rows of {from:?}\n",
         sink.name
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sink::position::{Commit, TopicId};
+
+    #[test]
+    fn a_predecessor_shares_a_partition_and_may_have_the_same_statement() {
+        for (sinks, commit, expected) in [
+            (vec![("a", "t:0", Some("same"))], None, Some("a")),
+            (vec![("a", "t:0", Some("other"))], None, None),
+            (vec![("a", "u:0", Some("same"))], None, None),
+            (vec![("a", "t:0", None)], None, Some("a")),
+            (
+                vec![("a", "t:0", None), ("b", "t:0", Some("same"))],
+                None,
+                Some("b"),
+            ),
+            (
+                vec![("a", "t:0", Some("same"))],
+                Some("walpost/set a"),
+                None,
+            ),
+            (vec![("a", "t:0", Some("same"))], Some(""), None),
+        ] {
+            let mut others = BTreeMap::new();
+            for (name, partition, statement) in &sinks {
+                let mut rows = vec![(partition.to_string(), "a 10".to_owned())];
+                rows.extend(statement.map(|digest| ("statement".to_owned(), digest.to_owned())));
+                let stored: StoredOffsets = rows.into_iter().collect();
+                others.insert(name.to_string(), stored);
+            }
+            let log = PartitionLog {
+                topic_id: TopicId(0xa),
+                partitions: 1,
+                first: 0,
+                end: 30,
+                commit: commit.map(|metadata| Commit::parse(0, metadata)),
+            };
+            let logs = BTreeMap::from([(("t".to_owned(), 0), log)]);
+            let found = predecessor(&others, "same", &logs).map(|(name, _)| name.as_str());
+            assert_eq!(found, expected, "{sinks:?} {commit:?}");
+        }
+    }
 }

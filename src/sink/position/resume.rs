@@ -1,7 +1,6 @@
 //! Carries out the decision of [`position::resume()`] for partitions that a task is about to read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use tracing::info;
 
@@ -10,15 +9,14 @@ use super::legacy_metadata::LegacyCommitMetadata;
 use super::rename::reject_if_renamed;
 use super::search::{self, Finding, Search, Searches};
 use super::store::{self, OffsetChanges, StoredOffsets};
-use super::{Checkpoint, Commit, PartitionLog, Reason, TopicPartition};
+use super::{Checkpoint, PartitionLog, Reason, TopicPartition, recreated};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::text::counted;
 use crate::config::SinkConnector;
-use crate::sink::apply::read_model::ReadModel;
+use crate::sink::apply::read_model::{Fenced, ReadModel};
 use crate::sink::apply::retention::compacted_topics;
-use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::position;
 
 /// Gaps that one error message lists.
@@ -28,56 +26,6 @@ const GAPS_SHOWN: usize = 20;
 pub(in crate::sink) fn resets_to(sink: &SinkConnector, policy: &str) -> bool {
     let configured = sink.consumer.get("auto.offset.reset");
     configured.is_some_and(|it| it.trim().eq_ignore_ascii_case(policy))
-}
-
-/// With `auto.offset.reset=latest`, stores the end of every partition at the sink's very first start.
-/// Partitions that appear later are read from their beginning.
-pub(in crate::sink) async fn first_start(
-    sink: &Arc<SinkConnector>,
-    read_model: &ReadModel,
-) -> Result<(), Failure> {
-    if !resets_to(sink, "latest") {
-        return Ok(());
-    }
-    let stored = StoredOffsets::read(read_model.db(), sink).await?;
-    if !stored.is_empty() {
-        return Ok(());
-    }
-    let logs = OffsetClient::with_isolation(sink)?
-        .run_once(sink, OffsetClient::all_logs)
-        .await?;
-    reject_if_renamed(sink, read_model.db(), &stored, &logs).await?;
-    let mut changes = OffsetChanges::first_start();
-    for (topic_partition, log) in starting_at_end(sink, &stored, &logs) {
-        changes.replace(
-            &stored,
-            topic_partition,
-            &Checkpoint::new(log.topic_id, log.end),
-            &History::default(),
-        );
-    }
-    // A conflict means that another task was first.
-    read_model.store(&changes).await.map(drop)
-}
-
-/// The partitions whose records [`first_start`] skips.
-pub(in crate::sink) fn starting_at_end<'l>(
-    sink: &SinkConnector,
-    stored: &StoredOffsets,
-    logs: &'l BTreeMap<TopicPartition, PartitionLog>,
-) -> Vec<(&'l TopicPartition, &'l PartitionLog)> {
-    let has_run = logs.values().any(|log| {
-        matches!(
-            log.commit,
-            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
-        )
-    });
-    if has_run || !stored.is_empty() || !resets_to(sink, "latest") {
-        return Vec::new();
-    }
-    logs.iter()
-        .filter(|(_, log)| log.commit.is_none())
-        .collect()
 }
 
 /// The partitions whose stored offset is in doubt, and that remember records to search for. The
@@ -191,7 +139,23 @@ pub(in crate::sink) async fn decide(
         // A write fails in an inbox that is only half restored, whose missing rows would look like a gap.
         read_model.store(&OffsetChanges::default()).await?;
     }
+    if has_reason(&resumptions, Reason::Ambiguous) || has_reason(&resumptions, Reason::Recreated) {
+        // Another task may have adopted an operator's offset, and overwritten it, between the two reads.
+        let now = StoredOffsets::read(db, sink).await?;
+        for (topic_partition, log) in logs {
+            if log.replaces(stored.get(topic_partition)?.as_ref())
+                && !log.replaces(now.get(topic_partition)?.as_ref())
+            {
+                return Err(Fenced::failure());
+            }
+        }
+    }
     fail_if_ambiguous(&resumptions)?;
+    let reasons = resumptions
+        .iter()
+        .map(|(topic_partition, resumption)| (topic_partition.clone(), resumption.reason))
+        .collect();
+    recreated::skip_or_fail(sink, stored, logs, &reasons)?;
     skip_or_fail_on_gaps(sink, &mut resumptions, logs).await?;
     Ok(resumptions)
 }
@@ -218,6 +182,7 @@ pub(in crate::sink) async fn store(
 ) -> Result<bool, Failure> {
     let mut changes = OffsetChanges::default();
     changes.track_group(stored, sink.group());
+    changes.track_statement(stored, &sink.statement);
     changes.track_id_header(stored, &sink.headers.id);
     for ((topic_partition, resumption), log) in resumptions.iter().zip(logs.values()) {
         changes.track_topic(stored, topic_partition, log);
@@ -287,7 +252,7 @@ fn fail_if_ambiguous(resumptions: &Resumptions) -> Result<(), Failure> {
     .coded(LogCode::SinkPositionAmbiguous))
 }
 
-/// The command that sets each of the `partitions`, given as `TOPIC:PARTITION`, to `offset`.
+/// The command that sets each of the `partitions`, given as `TOPIC[:PARTITION]`, to `offset`.
 pub(super) fn set_offsets_step(instruction: &str, partitions: &[String], offset: &str) -> Step {
     let operands = Vec::from_iter(partitions.iter().map(|name| format!("{name}={offset}")));
     let operands = Vec::from_iter(operands.iter().map(String::as_str));

@@ -12,6 +12,7 @@ use std::fmt::Display;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
 
 use super::history::History;
 use super::legacy_metadata::InboxEvidence;
@@ -34,6 +35,12 @@ const STARTED: &str = "started";
 /// The key of the row that names the sink's consumer group.
 const GROUP: &str = "group";
 
+/// The key of the row with the [`statement_digest`] of the sink's last start. Versions before 0.10.0 do not write it.
+const STATEMENT: &str = "statement";
+
+/// The key of the row that `offsets reset` leaves if other sinks of the inbox read the same topics.
+const RESET: &str = "reset";
+
 /// The key of the row with the last `apply.id.header`. A sink that has only used the default has no such row.
 pub(in crate::sink) const ID_HEADER: &str = "id.header";
 
@@ -47,6 +54,19 @@ const BLOCKED: &str = ":blocked";
 /// The consumer name of the sink's offsets, as an SQL literal.
 pub(in crate::sink) fn consumer(sink: &SinkConnector) -> String {
     literal(&format!("{}{}", SinkConnector::OFFSETS_PREFIX, sink.name))
+}
+
+/// Identifies a statement however it is formatted: the SHA-256 of its canonical text, in hexadecimal.
+pub(super) fn statement_digest(statement: &Statement) -> String {
+    faster_hex::hex_string(&Sha256::digest(statement.canonical().as_bytes()))
+}
+
+/// The statement that makes [`StoredOffsets::was_reset`] true, once the sink's rows are deleted.
+pub(super) fn record_reset(sink: &SinkConnector) -> String {
+    format!(
+        "INSERT INTO inbox (consumer, event_id, digest, applied_at) VALUES ({}, '{RESET}', '', '9999-01-01');",
+        consumer(sink)
+    )
 }
 
 fn key((topic, partition): &TopicPartition) -> String {
@@ -163,8 +183,25 @@ impl StoredOffsets {
         is_current.then_some(violation)
     }
 
-    pub(in crate::sink) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Whether any partition has a position. A topic's name has no colon.
+    pub(super) fn has_positions(&self) -> bool {
+        self.0.keys().any(|key| key.matches(':').count() == 1)
+    }
+
+    /// Whether the sink has started with this inbox. Other rows do not count, because a running task writes them
+    /// unconditionally, and so also into an inbox that has just been emptied.
+    pub(in crate::sink) fn has_started(&self) -> bool {
+        self.0.contains_key(STARTED) || self.has_positions()
+    }
+
+    /// Whether an operator has asked for every event to be applied, although other sinks have applied them too.
+    pub(super) fn was_reset(&self) -> bool {
+        self.0.contains_key(RESET)
+    }
+
+    /// See [`statement_digest`].
+    pub(super) fn statement(&self) -> Option<&str> {
+        self.0.get(STATEMENT).map(String::as_str)
     }
 
     /// The partition count with which a topic was first seen. Where that was not stored, the offset rows show it.
@@ -293,6 +330,20 @@ impl OffsetChanges {
             self.rows
                 .insert(GROUP.to_owned(), (None, group.to_owned(), true));
         }
+    }
+
+    /// Returns whether that changes a row.
+    pub(in crate::sink) fn track_statement(
+        &mut self,
+        stored: &StoredOffsets,
+        statement: &Statement,
+    ) -> bool {
+        let digest = statement_digest(statement);
+        let has_changed = stored.statement() != Some(digest.as_str());
+        if has_changed {
+            self.rows.insert(STATEMENT.to_owned(), (None, digest, true));
+        }
+        has_changed
     }
 
     pub(super) fn track_id_header(&mut self, stored: &StoredOffsets, name: &str) {
@@ -498,6 +549,30 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+
+    #[test]
+    fn the_digest_of_a_statement_has_its_released_value() {
+        let offered = [Parameter::new("key", SqlType::Text)];
+        assert_eq!(
+            statement_digest(&Statement::new("SELECT :key", &offered).unwrap()),
+            "9f93c7946cd8489bf7c5e05d42142e123cb6e7bc1d90e2ea0173cfd71dccea35"
+        );
+    }
+
+    #[test]
+    fn only_a_position_or_a_first_start_shows_that_the_sink_has_started() {
+        for (key, expected) in [
+            ("started", true),
+            ("t:0", true),
+            ("t:0:blocked", false),
+            ("group", false),
+            ("statement", false),
+            ("reset", false),
+        ] {
+            let stored: StoredOffsets = [(key.to_owned(), String::new())].into_iter().collect();
+            assert_eq!(stored.has_started(), expected, "{key}");
+        }
+    }
 
     #[test]
     fn the_history_and_group_of_release_8b0a05c_are_read_whole() {

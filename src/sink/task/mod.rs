@@ -7,6 +7,7 @@
 
 mod batches;
 mod dead_letters;
+mod first_start;
 mod foreign_keys;
 mod merges;
 mod offsets;
@@ -27,7 +28,7 @@ use super::consume::assignment::Assignment;
 use super::consume::group::Group;
 use super::dlq::writer::DlqWriter;
 use super::monitor::progress::Progress;
-use super::position::{resume, store};
+use super::position::store;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::kafka::is_refusal;
@@ -273,7 +274,7 @@ impl Task {
         } else {
             self.block_on(crate::registry::verify_access(&sink.converters))?;
             self.warn_of_changed_id_header(read_model.db())?;
-            self.block_on(resume::first_start(&sink, &read_model))?;
+            self.record_start(&read_model)?;
         }
         self.reconcile_blocks(&read_model)?;
         self.block_on(leftovers::apply(read_model.db(), &sink))?;

@@ -2,6 +2,7 @@
 //!
 //! Records carry no topic id, so a batch is applied only within 200 ms of a lookup of the ids.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,9 @@ use crate::sink::apply::leftovers;
 use crate::sink::apply::read_model::Fenced;
 use crate::sink::consume::assignment::Assignment;
 use crate::sink::position::store::{OffsetChanges, StoredOffsets};
-use crate::sink::position::{Commit, TopicId, resume, search};
+use crate::sink::position::{
+    Commit, PartitionLog, TopicId, TopicPartition, recreated, resume, search,
+};
 
 /// For how long verified topic ids are trusted. Within this time a topic would have to be deleted,
 /// created, filled past our offset and found by the consumer.
@@ -36,6 +39,9 @@ impl Task {
             self.read_model()?.db(),
             &self.context.sink,
         ))?;
+        if !stored.has_started() {
+            return self.require_first_start(&stored);
+        }
         // The partitions' previous owner may still have run with `delta`.
         self.block_on(leftovers::apply(
             self.read_model()?.db(),
@@ -51,6 +57,11 @@ impl Task {
         let Some(mut logs) = self.none_if_unavailable(logs)? else {
             return Ok(());
         };
+        let others = self.replaced_logs_of_other_tasks(&stored, &logs);
+        let Some(others) = self.none_if_unavailable(others)? else {
+            return Ok(());
+        };
+        logs.extend(others.clone());
         // The consumer group is up to a second behind, and a restore may have lost just that second.
         for (topic_partition, ours) in &assignment.group.state().checkpoints {
             if let Some(Commit::Checkpointed(committed)) = logs
@@ -72,7 +83,7 @@ impl Task {
                 log.commit = None;
             }
         }
-        if logs.len() < count {
+        if logs.len() - others.len() < count {
             // Partitions without a leader must not slow down the others.
             self.resolve_timer.next = Instant::now() + Duration::from_secs(1);
         }
@@ -105,14 +116,16 @@ impl Task {
         if logs.is_empty() {
             return Ok(());
         }
-        let resumptions = self.block_on(resume::decide(
+        let mut resumptions = self.block_on(resume::decide(
             &sink,
             self.read_model()?,
             &stored,
             &logs,
             searches,
         ))?;
-        if !self.track_growth(assignment, &stored, &logs)? {
+        logs.retain(|topic_partition, _| !others.contains_key(topic_partition));
+        resumptions.retain(|topic_partition, _| logs.contains_key(topic_partition));
+        if logs.is_empty() || !self.track_growth(assignment, &stored, &logs)? {
             return Ok(());
         }
         let checkpoints = || resume::checkpoints(&resumptions).zip(logs.values());
@@ -159,6 +172,22 @@ impl Task {
         }
         self.report_now(assignment);
         Ok(())
+    }
+
+    /// See [`recreated::other_partitions`]. A sink that skips gaps needs none of them.
+    fn replaced_logs_of_other_tasks(
+        &self,
+        stored: &StoredOffsets,
+        logs: &BTreeMap<TopicPartition, PartitionLog>,
+    ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
+        let sink = &self.context.sink;
+        let others = recreated::other_partitions(stored, logs);
+        if others.is_empty() || sink.skip_gaps {
+            return Ok(BTreeMap::new());
+        }
+        self.context
+            .offset_client
+            .with(sink, |offset_client| offset_client.logs(others))
     }
 
     /// Checks that no topic was deleted, recreated or grown since its offsets were stored. Returns

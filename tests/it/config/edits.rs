@@ -99,7 +99,7 @@ fn the_web_ui_shows_each_edit_with_the_connectors_that_it_affects() {
     let scene = sink::scene("edits");
     let _writer = sink::Writer::new(&scene, 1);
     let view = sink::sink(&scene, EFFECT);
-    let other = view.clone().named(&format!("{}-other", view.name));
+    let other = sink::sink(&scene, sink::UNTYPED_EFFECT).named(&format!("{}-other", view.name));
     let (mut walpost, folder) = start(&write_files(&scene.worker(), &[&view, &other]));
     let root = format!("http://127.0.0.1:{}/", walpost.port());
     browser.open(&root);

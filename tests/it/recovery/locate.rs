@@ -6,6 +6,7 @@ use crate::sink::{EFFECT, VIEW, Writer, sink};
 use crate::sql::file;
 use crate::sql::resend::PLACEMENT;
 use crate::support::command::run_files;
+use crate::support::group::Group;
 use crate::support::outbox::Outbox;
 use crate::support::{Connector, Walpost, wait};
 
@@ -33,6 +34,14 @@ fn id_of(outbox: &mut Outbox, version: i64) -> String {
         .query_one(sql, &[&version])
         .unwrap()
         .get(0)
+}
+
+/// Sinks with the same statement, topic and inbox start only at offsets that were chosen for them.
+fn confirm_second_sinks(outbox: &Outbox, sinks: &[&Connector]) {
+    for sink in sinks {
+        let group = Group::new(&outbox.scene.kafka, &format!("connect-{}", sink.name));
+        group.commit(&outbox.topic(), 0, "");
+    }
 }
 
 #[test]
@@ -176,6 +185,7 @@ fn each_sink_reports_its_own_state() {
     let other = named("other").set("topics", &outbox.scene.topic("loan"));
     insert(&mut outbox, "1, 2, 3");
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
+    confirm_second_sinks(&outbox, &[&ordered, &tolerant]);
     let running = [&outbox.connector, &ordered, &tolerant];
     let mut walpost = Walpost::start(&outbox.worker, &running).allowing_any_warning();
     wait::until("both sinks have read version 3", wait::SOON, || {
@@ -252,6 +262,7 @@ fn an_inbox_row_counts_only_for_its_own_event_and_its_absence_proves_nothing() {
         });
         walpost.stop();
     };
+    confirm_second_sinks(&outbox, &[&view, &with_letters]);
     run_until(&mut outbox, &[&view, &with_letters], 4);
     let state = |outbox: &Outbox, sink: &Connector, option, value| {
         column(

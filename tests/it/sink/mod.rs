@@ -4,6 +4,7 @@ mod blocks;
 pub(crate) mod change_events;
 mod dlq;
 mod events;
+mod first_start;
 mod foreign_keys;
 mod formats;
 mod growth;

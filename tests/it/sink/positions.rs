@@ -8,8 +8,10 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
+use crate::sink::first_start::steps_after_exit;
 use crate::sink::restores::group;
 use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
+use crate::support::advice::paste;
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
 use crate::support::kafka::Options;
@@ -88,7 +90,10 @@ fn a_mirror_and_a_restore_together_skip_nothing() {
             "{log}"
         );
     }
+    // A backup from before the first start looks like an inbox that was emptied.
     scene.postgres.restore_dump(&scene.name, &empty);
+    let steps = steps_after_exit(&mut start(&scene, &connector), 2, &["has no offsets"]);
+    paste(&steps[0].text, 0).expect(0);
     run_until(&mut scene, &connector, 18);
 }
 
@@ -227,7 +232,7 @@ fn a_copy_with_new_timestamps_and_the_groups_offsets_needs_an_operator() {
 
 /// Another process's late commit to a recreated topic looks the same.
 #[test]
-fn with_ids_a_foreign_offset_on_a_replaced_topic_needs_no_operator() {
+fn with_ids_a_foreign_offset_on_a_replaced_topic_is_a_gap_and_not_ambiguous() {
     let mut scene = scene("restamped");
     let connector = sink(&scene, EFFECT);
     Writer::new(&scene, 1).events(1, 7);
@@ -238,9 +243,10 @@ fn with_ids_a_foreign_offset_on_a_replaced_topic_needs_no_operator() {
     }
     fail_over(&scene, &records, 7);
     Writer::to(&scene, "loan").events(8, 11);
-    let mut walpost = start(&scene, &connector).allowing("the topic was recreated");
-    expect_effects(&mut scene, 11);
-    walpost.stop();
+    let texts = ["the topic was recreated"];
+    let steps = steps_after_exit(&mut start(&scene, &connector), 3, &texts);
+    paste(&steps[0].text, 0).expect(0);
+    run_until(&mut scene, &connector, 11);
 }
 
 /// Cutting a broker's segments imitates an unclean election. Records without ids are the harder case,

@@ -46,8 +46,9 @@ fn a_sink_that_restarts_while_its_database_is_restored_loses_nothing() {
 fn pg_restore_under_a_running_sink_loses_nothing() {
     let mut scene = scene("clean");
     let writer = Writer::new(&scene, 2);
-    let empty = scene.postgres.dump(&scene.name);
     let mut walpost = start(&scene, &sink(&scene, EFFECT));
+    walpost.wait_streaming();
+    let empty = scene.postgres.dump(&scene.name);
     writer.events(1, 10);
     expect_effects(&mut scene, 10);
     let dump = scene.postgres.dump(&scene.name);
@@ -56,7 +57,7 @@ fn pg_restore_under_a_running_sink_loses_nothing() {
     scene.postgres.restore_dump(&scene.name, &dump);
     writer.events(21, 21);
     expect_effects(&mut scene, 21);
-    // No offsets in this backup, and no new record to reveal the restore.
+    // No event in this backup, and no new record to reveal the restore.
     scene.postgres.restore_dump(&scene.name, &empty);
     expect_effects(&mut scene, 21);
     walpost.stop();

@@ -4,8 +4,10 @@ use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 use crate::http::rest::send;
+use crate::sink::first_start::steps_after_exit;
 use crate::sink::restores::group;
 use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
+use crate::support::advice::paste;
 use crate::support::command::run_files;
 use crate::support::{Kafka, Postgres, Scene, Walpost, kafka, wait};
 
@@ -65,16 +67,43 @@ fn the_inbox_outlives_the_oldest_record() {
     walpost.stop();
 }
 
+/// One task gets only a partition that the old topic lacked, and must not apply it behind the other's gap.
+#[test]
+fn a_recreated_topic_is_a_gap_until_it_is_accepted() {
+    const RECREATED: &str = "the topic was recreated";
+    let mut scene = scene("unread");
+    let (topic, worker) = (scene.topic("loan"), scene.worker());
+    let connector = sink(&scene, EFFECT).set("tasks.max", "3");
+    Writer::new(&scene, 2).events(1, 10);
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    expect_effects(&mut scene, 10);
+    walpost.stop();
+    scene.kafka.delete_topic(&topic);
+    Writer::new(&scene, 3).events(21, 30);
+    run_files(&["check"], &worker, &[&connector])
+        .expect(3)
+        .says(&[RECREATED]);
+    let mut stopped = walpost.again();
+    let steps = steps_after_exit(&mut stopped, 3, &[RECREATED, "offset.gap.strategy=skip"]);
+    expect_effects(&mut scene, 10);
+    wait::until("the consumer group is empty", wait::SOON, || {
+        paste(&steps[0].text, 0).code == Some(0)
+    });
+    let mut walpost = walpost.again();
+    expect_effects(&mut scene, 20);
+    walpost.stop();
+}
+
 /// The records have no ids and equal payloads, and the new topic is longer than the old one.
 #[test]
-fn a_recreated_topic_is_read_from_its_beginning() {
+fn a_sink_that_skips_gaps_reads_a_recreated_topic_from_its_beginning() {
     let mut scene = scene("recreated");
     let fill = |scene: &Scene, count| {
         let writer = Writer::new(scene, 1);
         (0..count).for_each(|_| writer.raw(&[], |record| record));
     };
     fill(&scene, 3);
-    let connector = sink(&scene, EFFECT);
+    let connector = sink(&scene, EFFECT).set("offset.gap.strategy", "skip");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector])
         .allowing("was recreated")
         .allowing("kafka: ");
@@ -265,18 +294,21 @@ fn a_sink_whose_join_is_rejected_is_not_ready() {
 }
 
 #[test]
-fn a_wiped_cluster_at_the_same_address_is_read_from_its_beginning() {
+fn a_wiped_cluster_at_the_same_address_is_a_gap() {
     let mut scene = with(
         "wiped",
         Postgres::shared(),
         Kafka::start(&kafka::Options::default()),
     );
     Writer::new(&scene, 1).events(1, 10);
-    let mut walpost =
-        Walpost::start(&scene.worker(), &[&sink(&scene, EFFECT)]).allowing_any_warning();
+    let connector = sink(&scene, EFFECT);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
     expect_effects(&mut scene, 10);
     scene.kafka.wipe();
     Writer::new(&scene, 1).events(11, 30);
+    walpost.expect_exit(3, &["the topic was recreated"]);
+    let skipping = connector.set("offset.gap.strategy", "skip");
+    let mut walpost = Walpost::start(&scene.worker(), &[&skipping]).allowing_any_warning();
     expect_effects(&mut scene, 30);
     // This time the new log ends before the old offset.
     scene.kafka.wipe();

@@ -155,14 +155,16 @@ fn key_hashes(scene: &mut Scene) {
     expect_effects(scene, 5);
 }
 
-/// Only the mark reveals that an empty inbox was restored. Without it, the sink would skip to the offset.
+/// Only the mark reveals that the sink has run with another inbox. Without it, the sink would skip to the offset.
 fn consumer_group_mark(scene: &mut Scene, release: &Path) {
     scene.sql("truncate inbox, inbox_aggregate, inbox_waiting, effect");
     fixtures::restore_sink_commit(scene, release);
-    let mut walpost = Walpost::start(&scene.worker(), &[&scenario::sink(scene)])
+    let (worker, sink) = (scene.worker(), scenario::sink(scene));
+    Walpost::start(&worker, &[&sink]).expect_exit(2, &["has a checkpoint", "offsets reset"]);
+    run_files(&["offsets", "reset"], &worker, &[&sink]).expect(0);
+    let mut walpost = Walpost::start(&worker, &[&sink])
         .allowing("dead-letter")
-        .allowing(UNVERSIONED)
-        .allowing("lost its latest commits");
+        .allowing(UNVERSIONED);
     expect_effects(scene, 5);
     walpost.stop();
 }
