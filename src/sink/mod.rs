@@ -59,7 +59,7 @@ pub(crate) use position::applied::{AppliedOffsets, is_sink_commit};
 pub(crate) use position::check_commit_metadata;
 use position::late_commits::LateCommits;
 pub(crate) use position::offsets::{
-    NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
+    MOVED_BACK, NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
 };
 pub(crate) use position::rename::adopt as adopt_offsets;
 use task::Task;

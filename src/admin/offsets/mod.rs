@@ -74,14 +74,14 @@ pub(crate) async fn list(
     }
 }
 
-/// Sets offsets of a connector that is not running.
+/// Sets offsets of a connector that is not running. Returns a note if the effect differs from that in Kafka Connect.
 pub(crate) async fn alter(
     worker: &Worker,
     connector: &Connector,
     offsets: Vec<PartitionOffset>,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     match connector {
-        Connector::Source(source) => alter_source(worker, source, offsets).await,
+        Connector::Source(source) => alter_source(worker, source, offsets).await.map(|()| None),
         Connector::Sink(sink) => {
             let places = offsets.iter().map(PartitionOffset::place);
             let places = places.collect::<Option<_>>().ok_or_else(|| {
@@ -90,7 +90,14 @@ pub(crate) async fn alter(
                      offset {{\"{KAFKA_OFFSET}\": 0}} or null"
                 ))
             })?;
-            sink::set_offsets(sink, places).await.map(drop)
+            let set = sink::set_offsets(sink, places).await?;
+            Ok(set.has_moved_back.then(|| {
+                format!(
+                    "{}. To apply every event again, empty the read model, and send DELETE to this path or run \
+                     walpost offsets reset.",
+                    sink::MOVED_BACK
+                )
+            }))
         }
         Connector::Reconciliation(_) => Err(no_offsets(connector)),
     }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::admin::offsets::{self, Adopted, SourceProgress, no_offsets};
 use crate::cli::report::Report;
+use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::{Config, Connector, SinkConnector, SourceConnector};
@@ -245,12 +246,29 @@ pub(crate) async fn set_offsets(
         })
         .collect();
     match (config.single()?, offsets) {
-        (Connector::Sink(sink), Some(offsets)) => sink::set_offsets(sink, offsets).await,
+        (Connector::Sink(sink), Some(offsets)) => set_sink_offsets(sink, offsets).await,
         (connector, _) => Err(Failure::config(format!(
             "{}: give one LSN for a source, or TOPIC:PARTITION=OFFSET for a sink",
             connector.origin()
         ))),
     }
+}
+
+async fn set_sink_offsets(
+    sink: &SinkConnector,
+    offsets: Vec<sink::NewOffset>,
+) -> Result<String, Failure> {
+    let set = sink::set_offsets(sink, offsets).await?;
+    let mut text = set.lines;
+    if set.has_moved_back {
+        let reset = Step::walpost(
+            "To apply every event again, first empty the read model, and then delete the sink's offsets and inbox rows",
+            &["offsets", "reset"],
+        );
+        let note = Diagnostic::new(sink::MOVED_BACK).step(reset.manual());
+        text += &Layout::stdout().diagnostic("note: ", &note);
+    }
+    Ok(text)
 }
 
 /// What `offsets reset --dry-run` prints.

@@ -8,7 +8,7 @@ use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::legacy_metadata::InboxEvidence;
 use super::store::{self, StoredOffsets};
-use super::{Commit, TopicPartition};
+use super::{Commit, PartitionLog, TopicPartition};
 use crate::common::diagnostic::Layout;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -23,6 +23,9 @@ use crate::sink::position;
 
 /// After this time without the database, the consumer group's copy of the offsets is shown.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What an operator must know if [`SetOffsets::has_moved_back`], since other consumers process such records again.
+pub(crate) const MOVED_BACK: &str = "an offset has moved back, but known events are skipped: the sink applies only those that its inbox lacks";
 
 /// The next record to apply in a partition, as an operator has chosen it.
 #[derive(Debug, Clone)]
@@ -56,20 +59,46 @@ impl PartitionLag {
     }
 }
 
+/// What [`set`] has done.
+pub(crate) struct SetOffsets {
+    /// A line for each partition.
+    pub(crate) lines: String,
+    /// An offset now precedes events that the inbox has, so the sink skips them.
+    pub(crate) has_moved_back: bool,
+}
+
+async fn stored_if_reachable(sink: &SinkConnector) -> Option<StoredOffsets> {
+    let read = async {
+        let db = Transactional::connect(&sink.database, "offsets").await?;
+        StoredOffsets::read(&db, sink).await
+    };
+    tokio::time::timeout(DATABASE_TIMEOUT, read)
+        .await
+        .ok()
+        .and_then(Result::ok)
+}
+
+/// The offset below which the inbox has the partition's events. Without the database, the consumer group has to do.
+fn applied_offset(
+    stored: Option<&StoredOffsets>,
+    topic_partition: &TopicPartition,
+    log: &PartitionLog,
+) -> Option<i64> {
+    match (stored, &log.commit) {
+        (_, Some(Commit::Legacy(offset, _))) => Some(*offset),
+        (Some(stored), _) => {
+            let row = stored.get(topic_partition).ok()??;
+            (!log.replaces(Some(&row))).then_some(row.position.next)
+        }
+        (None, Some(commit)) if !log.has_foreign_mark() => Some(commit.offset()),
+        (None, _) => None,
+    }
+}
+
 /// The offset at which the sink resumes in each existing partition, with the partition's log
 /// offsets.
 pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<PartitionLag>, Failure> {
-    let read = async {
-        StoredOffsets::read(
-            &Transactional::connect(&sink.database, "offsets").await?,
-            sink,
-        )
-        .await
-    };
-    let stored = tokio::time::timeout(DATABASE_TIMEOUT, read)
-        .await
-        .ok()
-        .and_then(Result::ok);
+    let stored = stored_if_reachable(sink).await;
     let logs = OffsetClient::new(sink)?
         .run_once(sink, OffsetClient::all_logs)
         .await?;
@@ -102,12 +131,16 @@ pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<Partition
 }
 
 /// Commits offsets to the consumer group, with metadata that makes the next start adopt them. The inbox
-/// keeps its rows, so a rewind alone applies nothing twice. Returns a line for each partition.
+/// keeps its rows, so a rewind alone applies nothing twice.
 ///
 /// # Errors
 /// The group has members, a partition has no such offset, or Kafka cannot be reached.
-pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result<String, Failure> {
+pub(crate) async fn set(
+    sink: &SinkConnector,
+    offsets: Vec<NewOffset>,
+) -> Result<SetOffsets, Failure> {
     require_empty_group(sink, sink.group(), "set").await?;
+    let stored = stored_if_reachable(sink).await;
     let setting = move |offset_client: &OffsetClient, sink: &SinkConnector| {
         let logs = offset_client.all_logs(sink)?;
         let mut chosen = BTreeMap::new();
@@ -152,23 +185,30 @@ pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result
                         )));
                     }
                 };
-                chosen.insert(topic_partition, (offset, log.topic_id));
+                chosen.insert(topic_partition, (offset, log));
             }
         }
         let mut list = TopicPartitionList::new();
-        let mut text = String::new();
-        for ((topic, partition), (offset, topic_id)) in chosen {
+        let mut lines = String::new();
+        let mut has_moved_back = false;
+        for (topic_partition, (offset, log)) in chosen {
+            let (topic, partition) = topic_partition;
+            has_moved_back |= applied_offset(stored.as_ref(), topic_partition, log)
+                .is_some_and(|applied| offset < applied);
             let mut at = list.add_partition(topic, *partition);
             at.set_offset(Offset::Offset(offset))
                 .map_err(|error| Failure::internal("set an offset").caused_by(error))?;
-            at.set_metadata(topic_id.to_set_metadata());
+            at.set_metadata(log.topic_id.to_set_metadata());
             // Writing to a String cannot fail.
             let _ = writeln!(
-                text,
+                lines,
                 "{topic} {partition}: the next start resumes at {offset}"
             );
         }
-        offset_client.commit(&list).map(|()| text)
+        offset_client.commit(&list).map(|()| SetOffsets {
+            lines,
+            has_moved_back,
+        })
     };
     OffsetClient::new(sink)?.run_once(sink, setting).await
 }
@@ -212,6 +252,16 @@ pub(super) async fn inbox_tables(
     Ok(tables)
 }
 
+/// Whether another sink of the inbox has read one of this sink's topics.
+async fn shares_topics(db: &Transactional, sink: &SinkConnector) -> Result<bool, Failure> {
+    let mut others = StoredOffsets::read_all(db).await?;
+    others.remove(&sink.name);
+    Ok(others
+        .values()
+        .flat_map(StoredOffsets::topics)
+        .any(|topic| sink.topics.includes(topic)))
+}
+
 /// Deletes the sink's offsets and inbox rows, so that the next start applies everything again. First
 /// warns if that cannot rebuild the read model. A dry run only returns these warnings.
 ///
@@ -250,6 +300,10 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
         let _ = write!(delete, "DELETE FROM {table} WHERE consumer = {consumer};");
     }
     delete += &blocks::delete_all(sink);
+    // Without this row, the next start could take the sink for a renamed one.
+    if shares_topics(&db, sink).await? {
+        delete += &store::record_reset(sink);
+    }
     let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;
     let group_deleted = admin.delete_group(group).await;
     group_deleted.map_err(|failure| {

@@ -31,7 +31,8 @@ impl Herder {
         Ok(offsets)
     }
 
-    /// Overwrites the stored offsets of a stopped connector. A masked member keeps its stored value.
+    /// Overwrites the stored offsets of a stopped connector. A masked member keeps its stored value. Returns the
+    /// note of [`offsets::alter`].
     ///
     /// # Errors
     /// The connector does not exist or is not stopped, or `offsets` are invalid for it or cannot be stored.
@@ -39,7 +40,7 @@ impl Herder {
         &self,
         name: &str,
         offsets: Vec<PartitionOffset>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Option<String>, Refusal> {
         let (worker, connector) = self.connector(name).await?;
         self.require_stopped(name)?;
         run_on_thread(async move {

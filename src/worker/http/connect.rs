@@ -367,10 +367,11 @@ async fn alter_offsets(
     body: Body,
 ) -> Answer<Value> {
     let offsets = bodies::offsets(&body.0)?;
-    herder.alter_offsets(&name, offsets).await?;
-    Ok(done(
-        "The offsets for this connector have been altered successfully",
-    ))
+    let mut message = "The offsets for this connector have been altered successfully".to_owned();
+    if let Some(note) = herder.alter_offsets(&name, offsets).await? {
+        message = format!("{message}. Note: {note}");
+    }
+    Ok(done(&message))
 }
 
 async fn reset_offsets(

@@ -4,8 +4,12 @@ use serde_json::{Value, json};
 
 use crate::http::rest::send;
 use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
-use crate::support::command::run_files;
+use crate::support::advice::{Step, paste};
+use crate::support::command::{run, run_files};
+use crate::support::connector::write_files;
 use crate::support::{Walpost, wait};
+
+const SKIPPED: &str = "known events are skipped";
 
 #[test]
 fn a_read_model_is_built_again_from_the_log() {
@@ -52,7 +56,17 @@ fn a_read_model_is_built_again_from_the_log() {
         "{shown:?}"
     );
     run_files(&["offsets", "set"], &worker, &[&connector]).expect(2);
-    run_files(&["offsets", "reset"], &worker, &[&connector]).expect(0);
+    let files = write_files(&worker, &[&connector]);
+    let set = |offset: &str| {
+        let operand = format!("{topic}={offset}");
+        let mut arguments = vec!["offsets", "set"];
+        arguments.extend(files.iter().map(String::as_str));
+        arguments.push(&operand);
+        run(&arguments).expect(0)
+    };
+    assert!(!set("latest").text().contains(SKIPPED));
+    let rewound = set("earliest").says(&[SKIPPED, "offsets reset"]);
+    paste(&Step::printed_in(&rewound.stdout)[0].text, 0).expect(0);
     assert_eq!(scene.number("select count(*) from inbox"), Some(0));
     scene.sql("truncate effect");
     let mut next = walpost.again();
@@ -180,6 +194,11 @@ fn offsets_are_read_set_and_forgotten_over_http() {
         &at(0, json!({ "kafka_offset": 1 })),
     );
     assert_eq!(changed.status, 200, "{}", changed.body);
+    assert!(
+        changed.body.contains(SKIPPED) && changed.body.contains("offsets reset"),
+        "{}",
+        changed.body
+    );
     assert_eq!(read(&mut walpost), [1, before[1]]);
     assert_eq!(
         send(&mut walpost, "PATCH", &places, &at(1, Value::Null)).status,
