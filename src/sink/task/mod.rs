@@ -277,7 +277,7 @@ impl Task {
             self.record_start(&read_model)?;
         }
         self.reconcile_blocks(&read_model)?;
-        self.block_on(leftovers::apply(read_model.db(), &sink))?;
+        self.block_on(leftovers::require_repaired(read_model.db(), &sink))?;
         self.read_model = Some(read_model);
         self.has_connected = true;
         self.batch_limit = batches::small_batch_size(&sink);
