@@ -458,7 +458,7 @@ fn envelope<'a>(
         return Err(RowProblem::column(&options.payload, reason));
     }
     let version = version(options, roles, content)?;
-    let fields = || {
+    let fields = || -> Result<_, RowProblem> {
         let mut fields: Members<'_> = smallvec![("payload", Arc::clone(&payload_schema))];
         for (placement, at) in members() {
             match at.and_then(|at| content.schema(at)) {
