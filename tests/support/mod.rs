@@ -26,6 +26,7 @@ pub(crate) mod gateway;
 pub(crate) mod group;
 pub(crate) mod kafka;
 pub(crate) mod logs;
+pub(crate) mod manual;
 mod mirror;
 pub(crate) mod outbox;
 pub(crate) mod plain;

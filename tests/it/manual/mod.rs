@@ -24,19 +24,10 @@ use std::path::{Path, PathBuf};
 
 use fancy_regex::Regex;
 
+pub(crate) use crate::support::manual::{create_table, read};
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-/// The text of a file, by absolute path or relative to the repository.
-pub(crate) fn read(path: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy(&fs::read(root().join(path)).unwrap()).into_owned()
-}
-
-/// The statement in the file at `path` that creates `table`.
-pub(crate) fn create_table(path: &str, table: &str) -> String {
-    let pattern = format!(r"(?i)(create table (?:if not exists )?{table} \([^)]*\))");
-    captures(&Regex::new(&pattern).unwrap(), &read(path))[0].to_owned()
 }
 
 /// The file at `path`, or all files below it.

@@ -1,22 +1,10 @@
 //! The recipes for CloudEvents headers and for the copy of a table, with the samples of their pages.
 
-use super::read;
 use crate::changes;
 use crate::sink::sink;
+use crate::support::manual::code_blocks;
 use crate::support::scene::file;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
-
-/// The contents of the code blocks between `heading` and the next heading.
-pub(super) fn code_blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
-    let page = read(page);
-    let (_, rest) = page.split_once(&format!("# {heading}\n")).unwrap();
-    let section = rest.split("\n#").next().unwrap();
-    let blocks = section.split("```").skip(1).step_by(2);
-    let contents: Vec<String> = blocks
-        .map(|block| block.split_once('\n').unwrap().1.to_owned())
-        .collect();
-    contents.try_into().unwrap()
-}
 
 #[test]
 fn an_outbox_event_gets_cloudevents_headers() {

@@ -3,13 +3,14 @@
 use postgres::types::Type;
 use serde_json::{Value, json};
 
-use super::recipes::{code_blocks, wait_for_equal_copy};
+use super::recipes::wait_for_equal_copy;
 use super::samples::sample;
 use super::{create_table, read};
 use crate::changes;
 use crate::sink::sink;
 use crate::support::command::run;
 use crate::support::connector::write_files;
+use crate::support::manual::code_blocks;
 use crate::support::scene::file;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost};
 
