@@ -108,13 +108,14 @@ check-targets: ## type-check the crate and its unit tests for macOS and musl; pa
 	$(INSTALL) rust_targets
 	@tests/check-targets
 
-test-long: ## hours: both transports, 200 torture rounds per mode, the injected bugs, fuzzing and mutants
+test-long: ## hours: both transports, up to 200 torture rounds per mode, the injected bugs, fuzzing and mutants
 	$(MAKE) test-batching test-librdkafka
 	WALPOST_SIMULATION_SEEDS=0..20000 $(TEST) --lib batching::simulation
 	$(MAKE) torture ROUNDS=200
 	$(MAKE) torture ROUNDS=200 BROKERS=3 TAKEOVERS=0
 	$(MAKE) torture FROM=35 ROUNDS=30 WALPOST_TEST_KAFKA=3.9.1
 	$(MAKE) torture ROUNDS=200 MODE=sink
+	$(MAKE) torture ROUNDS=30 MODE=routine
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=at-least-once
 	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=exactly-once
 	$(MAKE) torture ROUNDS=200 MODE=loads
@@ -133,12 +134,12 @@ test-librdkafka: ## the same tests on librdkafka, also with exactly-once deliver
 	$(INSTALL) $(FOR_TESTS)
 	@WALPOST_TEST_TRANSPORT=librdkafka $(TEST) --test it -- $(TRANSPORT_TESTS)
 
-torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes, exposures, loads, settings, operator or reconcile
+torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, routine, changes, exposures, loads, settings, operator or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile::read_model::what_only_moves,$(TORTURE))
 	@# The takeovers from Debezium concern only a full run of a source.
-	@$(if $(FROM)$(filter sink changes exposures loads settings operator reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
+	@$(if $(FROM)$(filter sink routine changes exposures loads settings operator reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
 	    --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)

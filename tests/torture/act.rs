@@ -82,12 +82,12 @@ pub(crate) trait Act {
     fn close(self: Box<Self>);
 }
 
-/// Whether the rounds with this act's `number` change settings or migrate a hidden column. They have no [`Act`], since
-/// they share nothing.
+/// Whether the rounds with this act's `number` change settings, migrate a hidden column or make routine changes. They
+/// have no [`Act`], since they share nothing.
 pub(crate) fn has_separate_rounds(settings: &Settings, number: u64) -> bool {
     match settings.mode {
         Mode::Changes => settings.recovery == Recovery::Alternating && number % 8 == 4,
-        mode => matches!(mode, Mode::Settings | Mode::Exposures),
+        mode => matches!(mode, Mode::Routine | Mode::Settings | Mode::Exposures),
     }
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn open<'a>(
                 promise,
             ));
         }
-        Mode::Settings | Mode::Exposures | Mode::Operator => {
+        Mode::Routine | Mode::Settings | Mode::Exposures | Mode::Operator => {
             panic!("{:?} has no acts", settings.mode)
         }
         Mode::Source(promise) => promise,

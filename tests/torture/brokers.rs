@@ -89,6 +89,7 @@ pub(crate) fn start(settings: &Settings) -> (Arc<Kafka>, Relay, Gateways) {
         // These modes move topics.
         Mode::Both | Mode::Source(_) => 2,
         Mode::Sink
+        | Mode::Routine
         | Mode::Changes
         | Mode::Loads
         | Mode::Settings

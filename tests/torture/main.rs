@@ -1,6 +1,7 @@
 //! `make torture`: random faults under a random load, and after each round the comparison of what
 //! Kafka holds with what was committed, or of a read model with what Kafka holds (`MODE=sink`), or of
-//! change events with their tables (`MODE=changes`). With `MODE=operator`, `check` or `soak`, see these modules.
+//! change events with their tables (`MODE=changes`). With `MODE=operator` or `routine`, `check` or `soak`, see
+//! these modules.
 //!
 //! The seed fixes load and faults of every round. A round that fails is printed, with the command
 //! that runs it again.
@@ -33,6 +34,7 @@ mod records;
 mod recovery;
 mod relocation;
 mod round;
+mod routine;
 mod settings;
 mod sink;
 mod soak;
@@ -116,7 +118,7 @@ fn tortured(settings: &Settings) -> ExitCode {
         Ok(tally) => {
             println!("{tally}");
             println!("{}", tally.recoveries());
-            if settings.mode != Mode::Sink {
+            if !matches!(settings.mode, Mode::Sink | Mode::Routine) {
                 transports::print_usage();
             }
             println!(
@@ -160,9 +162,17 @@ fn torture(settings: &Settings) -> Result<Tally, String> {
 fn play(
     servers: &Servers,
     settings: &Settings,
-    rounds: Range<u64>,
+    mut rounds: Range<u64>,
     tally: &Mutex<Tally>,
 ) -> Result<(), String> {
+    // The first round of a sink's act makes routine changes, with sinks of its own.
+    if settings.mode == Mode::Sink && rounds.start.is_multiple_of(settings.mode.act_length()) {
+        play_separately(servers, settings, rounds.start..rounds.start + 1, tally)?;
+        rounds.start += 1;
+        if rounds.is_empty() {
+            return Ok(());
+        }
+    }
     settings::ROUND.set(Some(rounds.start));
     let act_number = rounds.start / settings.mode.act_length();
     if act::has_separate_rounds(settings, act_number) {
@@ -223,7 +233,9 @@ fn play_separately(
         settings::ROUND.set(Some(number));
         let begun = Instant::now();
         let is_first_of_act = number.is_multiple_of(settings.mode.act_length());
-        if settings.mode != Mode::Settings && is_first_of_act {
+        if matches!(settings.mode, Mode::Sink | Mode::Routine) {
+            routine::play(servers, settings, number)?;
+        } else if settings.mode != Mode::Settings && is_first_of_act {
             changes::exposures::play(servers, settings, number)?;
         } else {
             changes::reconfiguration::play(servers, settings, number)?;

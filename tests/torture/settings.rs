@@ -24,6 +24,8 @@ pub(crate) enum Mode {
     /// The source with one of them.
     Source(Promise),
     Sink,
+    /// New sinks with the manual's statements, and routine changes between their writes, in every round.
+    Routine,
     /// A source with `change.events=true`.
     Changes,
     /// The same, with a new connector and an interrupted initial snapshot in every round.
@@ -37,11 +39,12 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    const NAMES: [(Self, &str); 9] = [
+    const NAMES: [(Self, &str); 10] = [
         (Self::Both, "both"),
         (Self::Source(Promise::AtLeastOnce), "at-least-once"),
         (Self::Source(Promise::ExactlyOnce), "exactly-once"),
         (Self::Sink, "sink"),
+        (Self::Routine, "routine"),
         (Self::Changes, "changes"),
         (Self::Loads, "loads"),
         (Self::Settings, "settings"),
@@ -52,7 +55,7 @@ impl Mode {
     fn named(name: &str) -> Self {
         let known = Self::NAMES.into_iter().find(|(_, known)| *known == name);
         known.map_or_else(
-            || panic!("MODE is at-least-once, exactly-once, both, sink, changes, loads, settings, exposures or operator, not {name}"),
+            || panic!("MODE is at-least-once, exactly-once, both, sink, routine, changes, loads, settings, exposures or operator, not {name}"),
             |(mode, _)| mode,
         )
     }
@@ -64,7 +67,7 @@ impl Mode {
             Self::Sink => 50,
             // Only the first round of an act can have an initial snapshot.
             Self::Changes => 4,
-            Self::Loads | Self::Settings | Self::Exposures | Self::Operator => 1,
+            Self::Routine | Self::Loads | Self::Settings | Self::Exposures | Self::Operator => 1,
         }
     }
 
@@ -136,8 +139,10 @@ impl Settings {
             broker_faults: number("BROKER_FAULTS").unwrap_or(1),
             is_replicated: match number("BROKERS") {
                 None => false,
-                Some(3) if !matches!(mode, Mode::Sink | Mode::Operator) => true,
-                Some(_) => panic!("BROKERS can only be 3, and not with MODE=sink or operator"),
+                Some(3) if !matches!(mode, Mode::Sink | Mode::Routine | Mode::Operator) => true,
+                Some(_) => {
+                    panic!("BROKERS can only be 3, and not with MODE=sink, routine or operator")
+                }
             },
             transport: Transport::from_variable("TRANSPORT"),
             recovery: match text("RECOVERY").as_deref() {
