@@ -93,8 +93,9 @@ pub(crate) async fn alter(
             let set = sink::set_offsets(sink, places).await?;
             Ok(set.has_moved_back.then(|| {
                 format!(
-                    "{}. To apply every event again, empty the read model, and send DELETE to this path or run \
-                     walpost offsets reset.",
+                    "{}. To apply every event again, first run walpost offsets reset --dry-run. Only if that \
+                     gives no warning, empty the read model, and send DELETE to this path or run walpost \
+                     offsets reset.",
                     sink::MOVED_BACK
                 )
             }))

@@ -262,7 +262,8 @@ async fn set_sink_offsets(
     let mut text = set.lines;
     if set.has_moved_back {
         let reset = Step::walpost(
-            "To apply every event again, first empty the read model, and then delete the sink's offsets and inbox rows",
+            "To apply every event again, first run this command with --dry-run, and only if that gives no \
+             warning, empty the read model and delete the sink's offsets and inbox rows",
             &["offsets", "reset"],
         );
         let note = Diagnostic::new(sink::MOVED_BACK).step(reset.manual());

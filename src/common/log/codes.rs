@@ -372,7 +372,7 @@ log_codes! {
     RepairFailed = "repair_failed", "recovery-reference.md#repair";
 
     // Sinks and reconciliation.
-    /// Kafka has deleted records before the sink applied them.
+    /// Kafka has deleted records before the sink applied them, or a topic was deleted and created again.
     SinkRecordsDeleted = "sink_records_deleted", "sink-reference.md#where-a-sink-resumes";
     /// The sink cannot tell where to resume.
     SinkPositionAmbiguous = "sink_position_ambiguous", "sink-offsets.md#set-offsets";

@@ -27,7 +27,7 @@ pub(in super::super) static SINK: Family = Family {
         works("apply.inbox.keep.ms", Kind::Millis(1), "", "Inbox retention for unversioned events; a later duplicate is applied again. At least the topics' `retention.ms`; by default one day longer."),
         works("apply.foreign.key.timeout.ms", Kind::Millis(0), "30000", "Minimum time for which an event that violates a foreign key is retried. It is poison only once no other partition can hold its parent."),
         works("errors.deadletterqueue.order", Kind::Choice(&["none", "aggregate"]), "aggregate", "`aggregate`: a dead letter blocks its key, and later events of the key follow it until it is replayed or discarded. `none`: they are applied, so a replay can overwrite newer state."),
-        works("offset.gap.strategy", Kind::Choice(&["stop", "skip"]), "stop", "What to do when Kafka has deleted records that were not applied: exit with code 3, or log the range and continue."),
+        works("offset.gap.strategy", Kind::Choice(&["stop", "skip"]), "stop", "What to do when Kafka has deleted records that were not applied, or a topic was deleted and created again: exit with code 3, or log a warning and continue."),
         works("batch.size", Kind::Number(1, 100_000), "4000", "Maximum events per transaction. Batches exceed 500 only while transactions are short."),
         works("tasks.max", Kind::Number(1, 1000), "1", "Number of consumers, each with its own database connection."),
         ERRORS_MAX_RETRIES,

@@ -146,6 +146,8 @@ impl ReadModel {
             }
         }
         let offsets = OffsetWriter::prepare(&db, sink).await;
+        // A migration that drops the inbox's tables leaves its functions, so `accept` is still valid.
+        let offsets = explain_missing(&db, sink, offsets).await;
         let offsets = row_security::explained(&db, offsets).await?;
         store::ensure_no_restore_running(&db).await?;
         Ok(Self {

@@ -21,9 +21,11 @@ use crate::sink::apply::leftovers;
 use crate::sink::apply::read_model::{ReadModel, Rejection};
 use crate::sink::consume::assignment::BATCH_BYTES;
 use crate::sink::consume::event::{Decoder, Event};
+use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::dlq::blocks::{self, Aggregate, Block, LetterPosition};
 use crate::sink::dlq::writer::{DlqWriter, LetterContent, RejectedEvent};
-use crate::sink::position::store::OffsetChanges;
+use crate::sink::position::first_start;
+use crate::sink::position::store::{OffsetChanges, StoredOffsets};
 
 /// Two suffice, unless reading the dead-letter topic takes longer than the sink's pause.
 const CATCH_UP_PASSES: usize = 5;
@@ -53,6 +55,14 @@ pub(crate) async fn replay(
     let letters = Letters::read(read_model.db(), sink, topics, Some(selected.clone())).await?;
     if !letters.pending.iter().any(|letter| selected(&letter.found)) {
         return Ok(Replayed::default());
+    }
+    // An inbox that was emptied no longer knows which events the read model has.
+    let stored = StoredOffsets::read(read_model.db(), sink).await?;
+    if !stored.has_started() {
+        let logs = OffsetClient::new(sink)?
+            .run_once(sink, OffsetClient::all_logs)
+            .await?;
+        first_start::verify(sink, &read_model, &stored, &logs).await?;
     }
     // A dead letter must not overtake the events that `delta` has left waiting.
     leftovers::apply(read_model.db(), sink).await?;

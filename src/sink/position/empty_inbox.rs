@@ -89,7 +89,10 @@ fn rejection(
             move_rows(sink, from, to),
         );
         return failure
-            .detail("To rebuild the read model instead, empty its tables and run walpost offsets reset.")
+            .detail(
+                "To rebuild the read model instead, first run walpost offsets reset --dry-run. Only if that \
+                 gives no warning, empty its tables and run walpost offsets reset.",
+            )
             .steps(steps.into_iter().map(Step::manual));
     }
     failure = failure.detail(
@@ -104,7 +107,8 @@ fn rejection(
     }
     failure.step(
         Step::walpost(
-            "To rebuild the read model, first empty its tables, and then delete the offsets",
+            "To rebuild the read model, first run this command with --dry-run, and only if that gives no \
+             warning, empty the read model's tables and delete the offsets",
             &["offsets", "reset"],
         )
         .manual(),

@@ -110,12 +110,7 @@ pub(super) async fn reject_if_statement_was_applied(
         "Then stop the old sink, and adopt its offsets and inbox rows",
         &["offsets", "adopt", &format!("--from={name}")],
     );
-    let confirm = set_offsets_step(
-        "If it is a second sink instead, confirm that by choosing where it begins, with earliest or latest in \
-         place of OFFSET",
-        &topics,
-        "OFFSET",
-    );
+    let confirm = set_offsets_step("", &topics, "OFFSET").text;
     Err(Failure::config(format!(
         "sink {:?} is new, but sink {name:?} {evidence} its topics",
         sink.name
@@ -124,7 +119,11 @@ pub(super) async fn reject_if_statement_was_applied(
         "Offsets and inbox rows are stored under a sink's name, so a renamed sink would apply every event a \
          second time. Nothing was changed, and the old name still works.",
     )
-    .steps([keep_group.manual(), adopt_rows.manual(), confirm])
+    .detail(format!(
+        "If it is a second sink, skip the steps for a rename, and choose where it begins by running \
+         `{confirm}` with earliest or latest in place of OFFSET."
+    ))
+    .steps([keep_group.manual(), adopt_rows.manual()])
     .see("docs/sink-offsets.md#rename-a-sink")
     .coded(LogCode::SinkPossiblyRenamed))
 }

@@ -442,6 +442,22 @@ fn versions_that_are_turned_on_later_do_not_hide_an_overtaken_event() {
 }
 
 #[test]
+fn an_emptied_inbox_rejects_a_replay() {
+    let mut it = Setup::new("emptied");
+    it.send(&[("A1", BAD), ("B1", OK)]);
+    let mut walpost = it.start();
+    it.expect_blocks(1);
+    it.expect("B", "B1");
+    walpost.stop();
+    it.fix();
+    it.scene.sql("truncate inbox");
+    it.run("dlq replay --all")
+        .expect(2)
+        .says(&["the inbox has no offsets of sink"]);
+    assert_eq!(it.scene.number("select count(*) from effect"), Some(1));
+}
+
+#[test]
 fn the_first_released_inbox_holds_blocks() {
     let mut it = Setup::new("older");
     it.scene

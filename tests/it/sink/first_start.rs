@@ -68,11 +68,15 @@ fn an_inbox_that_is_emptied_under_the_sink_stops_it_until_a_reset() {
     writer.events(11, 11);
     walpost.expect_exit(2, &[NO_OFFSETS, "search_path"]);
     let mut walpost = walpost.again();
-    let steps = steps_after_exit(&mut walpost, 2, &[NO_OFFSETS, "offsets reset"]);
+    let steps = steps_after_exit(&mut walpost, 2, &[NO_OFFSETS, "--dry-run", "offsets reset"]);
     expect_effects(&mut scene, 10);
     scene.sql("truncate effect");
     paste(&steps[0].text, 0).expect(0);
     run_until(&mut scene, &connector, 11);
+
+    scene.sql("drop table inbox, inbox_aggregate, inbox_waiting");
+    Walpost::start(&scene.worker(), &[&connector])
+        .expect_exit(2, &["which has no inbox", "sql inbox"]);
 }
 
 #[test]
@@ -110,8 +114,10 @@ fn a_new_name_with_the_same_statement_is_a_rename_or_a_confirmed_second_sink() {
 
     let second = old.named(&format!("{}-second", scene.name));
     let mut refused = Walpost::start(&worker, &[&second]);
-    let steps = steps_after_exit(&mut refused, 2, &[SAME]);
-    paste(&steps[2].text.replace("OFFSET", "latest"), 0).expect(0);
+    assert_eq!(steps_after_exit(&mut refused, 2, &[SAME]).len(), 2);
+    let message = exit_message(&mut refused);
+    let confirm = message.split('`').find(|it| it.ends_with("=OFFSET"));
+    paste(&confirm.unwrap().replace("OFFSET", "latest"), 0).expect(0);
     writer.events(13, 13);
     run_until(&mut scene, &second, 13);
 

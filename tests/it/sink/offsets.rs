@@ -65,7 +65,7 @@ fn a_read_model_is_built_again_from_the_log() {
         run(&arguments).expect(0)
     };
     assert!(!set("latest").text().contains(SKIPPED));
-    let rewound = set("earliest").says(&[SKIPPED, "offsets reset"]);
+    let rewound = set("earliest").says(&[SKIPPED, "--dry-run", "offsets reset"]);
     paste(&Step::printed_in(&rewound.stdout)[0].text, 0).expect(0);
     assert_eq!(scene.number("select count(*) from inbox"), Some(0));
     scene.sql("truncate effect");

@@ -115,8 +115,7 @@ impl Change {
                 sink.stop();
                 sink.connector.name.push_str("-new");
                 let steps = sink.expect_stop(EXIT_CONFIG, "has applied the same statement");
-                // The third step is for a second sink.
-                sink.follow(&steps[..2]);
+                sink.follow(&steps);
             }
             Self::RowSecurity => add_policy(sink),
             Self::LeftDelta => {

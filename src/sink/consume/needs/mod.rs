@@ -172,6 +172,10 @@ fn wrapped_parts(sink: &SinkConnector, event: &Event<'_>) -> Option<Diagnostic> 
     Some(problem.steps(steps))
 }
 
+/// Resending the later events too would not restore the order, because the inbox skips those that it has.
+const AFTER_SKIP: &str = "That loses its event. Resend the event only if its aggregate has no later one, \
+    because it would arrive last and overwrite the newer state.";
+
 fn missing_key(sink: &SinkConnector, event: &Event<'_>) -> Option<Diagnostic> {
     if event.key.is_some() || !needs_key(sink, event) {
         return None;
@@ -186,10 +190,10 @@ fn missing_key(sink: &SinkConnector, event: &Event<'_>) -> Option<Diagnostic> {
         Diagnostic::new("the record has a version and no key, but apply.versions orders by key")
             .detail("Set apply.versions=none if the events need no order.")
     };
-    Some(problem.detail(
-        "Or make the source send a key, as table.field.event.key does for an outbox, skip this record, and \
-         resend the event.",
-    ))
+    Some(problem.detail(format!(
+        "Or make the source send a key, as table.field.event.key does for an outbox, and skip this record. \
+         {AFTER_SKIP}"
+    )))
 }
 
 /// A tombstone may come from a producer that gives it no headers.
@@ -207,8 +211,8 @@ fn missing_type(sink: &SinkConnector, event: &Event<'_>) -> Option<Diagnostic> {
         literal(header)
     ))
     .detail(format!(
-        "Or add type:header:{header} to the source's table.fields.additional.placement, skip this record, \
-         and resend the event."
+        "Or add type:header:{header} to the source's table.fields.additional.placement, and skip this \
+         record. {AFTER_SKIP}"
     ));
     Some(problem)
 }
