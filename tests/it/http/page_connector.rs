@@ -81,7 +81,7 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     scene.tail("order").at_least(1);
     let root = behind_prefix(walpost.port());
     browser.open(&root);
-    browser.click("[id^=connector-orders][id*='%'] h2 a");
+    browser.follow("[id^=connector-orders][id*='%'] h2 a");
     assert_eq!(browser.wait_text("h1", "orders", SOON), ODD_NAME);
     browser.wait_text("#verdict", "All is well", SOON);
     let (slot, topic) = (format!("{}_orders", scene.name), scene.topic("order"));
@@ -152,7 +152,7 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     browser.wait_text("#found", "applied", SOON);
     inspect(&browser, "sink");
     browser.click("nav a");
-    browser.click("#connector-orders-check h2 a");
+    browser.follow("#connector-orders-check h2 a");
     browser.wait_text("#verdict", "1 difference", SOON);
     assert_eq!(browser.text("#find"), "");
     inspect(&browser, "reconciliation");

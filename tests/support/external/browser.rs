@@ -136,6 +136,14 @@ impl Browser {
         });
     }
 
+    /// Follows a link with the keyboard. A mouse can miss a link in the list of connectors, which is sorted again
+    /// when the state of one changes.
+    #[track_caller]
+    pub(crate) fn follow(&self, selector: &str) {
+        const ENTER: &str = "\u{e007}";
+        self.act(&self.find(selector), "value", &json!({ "text": ENTER }));
+    }
+
     /// Clicks an element that [`Browser::run`] has returned.
     #[track_caller]
     pub(crate) fn click_element(&self, element: &Value) {
