@@ -9,6 +9,8 @@ use super::settings::Settings;
 use super::validated::{DeadLetters, ErrorPolicy};
 use super::{ChangeEvents, value};
 
+const ORDER: &str = "errors.deadletterqueue.order";
+
 /// Reads `errors.*`.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> ErrorPolicy {
     let view = settings.view("", &CONNECTOR);
@@ -18,6 +20,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> ErrorPolicy 
     ErrorPolicy {
         tolerate: framework.choice("errors.tolerance") == "all",
         dead_letters: dead_letters(settings, findings),
+        is_unordered: settings.view("", &OWN).choice(ORDER) == "none",
         max_retries: u32::try_from(retries).ok(),
         retry_timeout: u64::try_from(budget)
             .ok()
@@ -36,7 +39,6 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> ErrorPolicy 
 fn dead_letters(settings: &Settings, findings: &mut Findings) -> Option<DeadLetters> {
     const TOPIC: &str = "errors.deadletterqueue.topic.name";
     const FACTOR: &str = "errors.deadletterqueue.topic.replication.factor";
-    const ORDER: &str = "errors.deadletterqueue.order";
     if !is_sink(settings) && ChangeEvents::is_enabled(settings) {
         return None;
     }

@@ -110,6 +110,7 @@ mod tests {
         Backoff::new(ErrorPolicy {
             tolerate: false,
             dead_letters: None,
+            is_unordered: false,
             max_retries,
             retry_timeout,
             max_backoff: LONGEST,

@@ -45,8 +45,8 @@ pub(super) async fn replay(
     let mut notes: Vec<_> = warnings.iter().map(|it| format!("warning: {it}")).collect();
     if ahead > 0 {
         notes.push(format!(
-            "left {} whose events the sink has yet to read again, as after a crash or a restore; let it \
-             catch up, and replay again",
+            "left {} whose events the sink has yet to read again, as after a crash or a restore, or has \
+             rejected only a moment ago; let it catch up, and replay again",
             letters(ahead)
         ));
     }

@@ -75,6 +75,8 @@ pub(crate) struct ErrorPolicy {
     pub(crate) tolerate: bool,
     /// `errors.deadletterqueue.*`; `None` without a topic.
     pub(crate) dead_letters: Option<DeadLetters>,
+    /// `errors.deadletterqueue.order` is `none`, with or without a topic. Only that lets a sink ignore blocked keys.
+    pub(crate) is_unordered: bool,
     /// `errors.max.retries`: attempts before giving up; `None` is for ever.
     pub(crate) max_retries: Option<u32>,
     /// `errors.retry.timeout`: how long attempts may go on failing; `None` is for ever.

@@ -65,6 +65,7 @@ mod tests {
         ErrorPolicy {
             tolerate: false,
             dead_letters: None,
+            is_unordered: false,
             max_retries: None,
             retry_timeout: None,
             max_backoff: Duration::ZERO,

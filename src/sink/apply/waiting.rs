@@ -8,6 +8,7 @@
 use serde_json::json;
 
 use super::inbox::{ATTEMPT, with_json_parameter};
+use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::config::{SinkConnector, Versions};
 use crate::postgres::{Transactional, literal};
@@ -122,11 +123,7 @@ pub(in crate::sink) async fn delete_released(
 pub(super) fn require_parameters(sink: &SinkConnector, event: &Event<'_>) -> Result<(), Failure> {
     // Not poison, because its dead-letter record would be a tombstone.
     if event.original.is_none() && event.value_digest.is_some() {
-        return Err(Failure::config(format!(
-            "the inbox has lost the value of waiting event {:?}; delete its row from inbox_waiting, \
-             and resend the event",
-            event.id
-        )));
+        return Err(lost_value(sink, &event.id));
     }
     if event.original.is_none() && sink.uses_original() {
         return Err(Failure::poison(format!("the event {NOT_KEPT}")));
@@ -135,6 +132,27 @@ pub(super) fn require_parameters(sink: &SinkConnector, event: &Event<'_>) -> Res
         return Err(Failure::poison("the record is not valid JSON"));
     }
     needs::require(sink, event)
+}
+
+/// Only `delta` keeps the key's later events waiting for the resent one. `sink` does not show whether it is set, because
+/// the events that are left from `delta` are applied with that setting too.
+fn lost_value(sink: &SinkConnector, event_id: &str) -> Failure {
+    let delete = Step::sql(
+        "Delete its row, with the sink's search_path, and then start the sink and resend the event",
+        format!(
+            "DELETE FROM inbox_waiting WHERE consumer = {} AND event_id = {}",
+            literal(&sink.name),
+            literal(event_id)
+        ),
+    );
+    Failure::config(format!(
+        "the inbox has lost the value of waiting event {event_id:?}"
+    ))
+    .detail(
+        "The sink must run with apply.versions=delta until it has applied the resent event. With another \
+         setting, that event would overwrite the later ones of its key.",
+    )
+    .step(delete.manual())
 }
 
 /// The warning of `walpost check` about waiting events without an original.

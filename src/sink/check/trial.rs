@@ -24,6 +24,7 @@ use crate::sink::consume::event::{Decoder, Event};
 use crate::sink::consume::group::settings;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::consume::resent;
+use crate::sink::dlq::leftover_blocks;
 use crate::sink::growth;
 use crate::sink::position::history::IdSuffix;
 use crate::sink::position::resume::{self, Resumptions};
@@ -60,6 +61,7 @@ pub(crate) async fn check_backlog(sink: &SinkConnector, checks: &mut Checks) {
 /// Returns whether every record that could stop the sink was examined.
 async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<bool, Failure> {
     let read_model = ReadModel::open(sink).await?;
+    leftover_blocks::require_settled(read_model.db(), sink).await?;
     let resumptions = resumptions(sink, &read_model, cancel.clone()).await?;
     growth::check_tasks(sink, read_model.db(), cancel.clone()).await?;
     if sink.errors.tolerate || resumptions.is_empty() {

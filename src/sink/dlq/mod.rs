@@ -7,6 +7,7 @@
 //! it.
 
 pub(super) mod blocks;
+pub(super) mod leftover_blocks;
 mod overtaken;
 mod pending;
 mod replay;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::legacy_metadata::InboxEvidence;
+use super::rename::default_group;
 use super::store::{self, StoredOffsets};
 use super::{Commit, PartitionLog, TopicPartition};
 use crate::common::diagnostic::Layout;
@@ -131,7 +132,7 @@ pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<Partition
 }
 
 /// Commits offsets to the consumer group, with metadata that makes the next start adopt them. The inbox
-/// keeps its rows, so a rewind alone applies nothing twice.
+/// keeps its rows, so a rewind alone applies nothing twice. If the database answers, it gets the topics' partition counts.
 ///
 /// # Errors
 /// The group has members, a partition has no such offset, or Kafka cannot be reached.
@@ -205,12 +206,26 @@ pub(crate) async fn set(
                 "{topic} {partition}: the next start resumes at {offset}"
             );
         }
-        offset_client.commit(&list).map(|()| SetOffsets {
+        offset_client.commit(&list)?;
+        let counts = stored
+            .as_ref()
+            .map(|stored| store::record_partition_counts(sink, stored, &logs))
+            .unwrap_or_default();
+        let done = SetOffsets {
             lines,
             has_moved_back,
-        })
+        };
+        Ok((done, counts))
     };
-    OffsetClient::new(sink)?.run_once(sink, setting).await
+    let (done, counts) = OffsetClient::new(sink)?.run_once(sink, setting).await?;
+    if !counts.is_empty() {
+        let attempt = "the offsets are set, but the topics' partition counts are not stored";
+        let connected = Transactional::connect(&sink.database, "offsets").await;
+        let db = connected.map_err(|failure| failure.within(attempt))?;
+        let written = db.rows("write to the inbox", &counts).await;
+        written.map_err(|failure| failure.within(attempt))?;
+    }
+    Ok(done)
 }
 
 /// Fails if `group` has members, which could change its offsets. Returns the admin client. `verb` names
@@ -262,6 +277,24 @@ async fn shares_topics(db: &Transactional, sink: &SinkConnector) -> Result<bool,
         .any(|topic| sink.topics.includes(topic)))
 }
 
+/// Whether the sink has run under its present name. Its consumer group shows that even if the inbox was emptied, but
+/// only the default group, because a renamed sink keeps the group of its old name.
+fn has_run(
+    sink: &SinkConnector,
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> bool {
+    let has_checkpoint = logs.values().any(|log| {
+        matches!(
+            log.commit,
+            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
+        )
+    });
+    stored.has_started()
+        || stored.was_reset()
+        || (has_checkpoint && sink.group() == default_group(&sink.name))
+}
+
 /// Deletes the sink's offsets and inbox rows, so that the next start applies everything again. First
 /// warns if that cannot rebuild the read model. A dry run only returns these warnings.
 ///
@@ -270,7 +303,8 @@ async fn shares_topics(db: &Transactional, sink: &SinkConnector) -> Result<bool,
 pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<String, Failure> {
     const ATTEMPT: &str = "delete the sink's inbox rows";
     let db = Transactional::connect(&sink.database, "offsets").await?;
-    let warnings = rebuild::warnings(sink, &StoredOffsets::read(&db, sink).await?).await;
+    let stored = StoredOffsets::read(&db, sink).await?;
+    let warnings = rebuild::warnings(sink, &stored).await;
     if is_dry_run {
         let warnings: String = warnings?
             .iter()
@@ -284,6 +318,13 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
     let group = sink.group();
     let admin = require_empty_group(sink, group, "reset").await?;
     // A partition without a leader must not prevent the reset.
+    let logs = if warnings.is_ok() {
+        OffsetClient::new(sink)?
+            .run_once(sink, OffsetClient::all_logs)
+            .await?
+    } else {
+        BTreeMap::new()
+    };
     for warning in warnings
         .unwrap_or_else(|failure| vec![failure.diagnostic().within("the topics were not checked")])
     {
@@ -300,8 +341,9 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
         let _ = write!(delete, "DELETE FROM {table} WHERE consumer = {consumer};");
     }
     delete += &blocks::delete_all(sink);
-    // Without this row, the next start could take the sink for a renamed one.
-    if shares_topics(&db, sink).await? {
+    delete += &store::record_partition_counts(sink, &StoredOffsets::default(), &logs);
+    // Without this row, the next start could take the sink for a renamed one. A name that has never run may be one.
+    if has_run(sink, &stored, &logs) && shares_topics(&db, sink).await? {
         delete += &store::record_reset(sink);
     }
     let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;

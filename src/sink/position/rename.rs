@@ -120,8 +120,8 @@ pub(super) async fn reject_if_statement_was_applied(
          second time. Nothing was changed, and the old name still works.",
     )
     .detail(format!(
-        "If it is a second sink, skip the steps for a rename, and choose where it begins by running \
-         `{confirm}` with earliest or latest in place of OFFSET."
+        "If it is a second sink, or you have emptied its read model, skip the steps for a rename, and choose \
+         where it begins by running `{confirm}` with earliest or latest in place of OFFSET."
     ))
     .steps([keep_group.manual(), adopt_rows.manual()])
     .see("docs/sink-offsets.md#rename-a-sink")

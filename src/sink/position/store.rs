@@ -38,7 +38,7 @@ const GROUP: &str = "group";
 /// The key of the row with the [`statement_digest`] of the sink's last start. Versions before 0.10.0 do not write it.
 const STATEMENT: &str = "statement";
 
-/// The key of the row that `offsets reset` leaves if other sinks of the inbox read the same topics.
+/// The key of the row that `offsets reset` leaves of a sink that has run, if other sinks of the inbox read the same topics.
 const RESET: &str = "reset";
 
 /// The key of the row with the last `apply.id.header`. A sink that has only used the default has no such row.
@@ -67,6 +67,31 @@ pub(super) fn record_reset(sink: &SinkConnector) -> String {
         "INSERT INTO inbox (consumer, event_id, digest, applied_at) VALUES ({}, '{RESET}', '', '9999-01-01');",
         consumer(sink)
     )
+}
+
+/// The statements that store the partition count of each topic of which `stored` knows none. With that count, the next
+/// start notices a growth.
+pub(super) fn record_partition_counts(
+    sink: &SinkConnector,
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> String {
+    let statements: Vec<String> = logs
+        .iter()
+        .filter(|((topic, partition), log)| {
+            *partition == 0 && stored.first_partition_count(topic, log).is_none()
+        })
+        .map(|(topic_partition, log)| {
+            format!(
+                "INSERT INTO inbox (consumer, event_id, digest, applied_at) VALUES ({}, {}, '{}', '9999-01-01') \
+                 ON CONFLICT (consumer, event_id) DO NOTHING;",
+                consumer(sink),
+                literal(&count_key(topic_partition, log)),
+                log.partitions
+            )
+        })
+        .collect();
+    statements.concat()
 }
 
 fn key((topic, partition): &TopicPartition) -> String {

@@ -15,7 +15,7 @@ use crate::sink::apply::read_model::ReadModel;
 use crate::sink::consume::assignment::Record;
 use crate::sink::dlq::blocks::{self, Aggregate, Block};
 use crate::sink::dlq::writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
-use crate::sink::dlq::{database_time_us, reconcile_blocks};
+use crate::sink::dlq::{database_time_us, leftover_blocks, reconcile_blocks};
 use crate::sink::{REPLAY_CAVEAT, replay_may_reorder};
 
 /// How often a task that a replay has paused looks again.
@@ -31,7 +31,7 @@ impl Task {
         let db = read_model.db();
         let asked_at = Instant::now();
         let Some(topics) = sink.errors.letters_in_use().filter(|it| it.by_aggregate) else {
-            return Ok(());
+            return self.require_settled_blocks(read_model);
         };
         let reconciled = self.block_on(async {
             let mut last = self.context.blocks_reconciled_at.lock().await;
@@ -55,6 +55,13 @@ impl Task {
             Ok(())
         });
         reconciled.map_err(|failure| self.context.credentials.kafka.reclassify(failure))
+    }
+
+    /// See [`leftover_blocks::require_settled`].
+    pub(super) fn require_settled_blocks(&self, read_model: &ReadModel) -> Result<(), Failure> {
+        let sink = &self.context.sink;
+        self.block_on(leftover_blocks::require_settled(read_model.db(), sink))
+            .map_err(|failure| self.context.credentials.kafka.reclassify(failure))
     }
 
     /// The aggregate that a dead letter of `record` blocks.

@@ -42,7 +42,8 @@ impl Task {
         if !stored.has_started() {
             return self.require_first_start(&stored);
         }
-        // The partitions' previous owner may still have run with `delta`.
+        // The partitions' previous owner may still have run with a dead-letter queue, or with `delta`.
+        self.require_settled_blocks(self.read_model()?)?;
         self.block_on(leftovers::apply(
             self.read_model()?.db(),
             &self.context.sink,

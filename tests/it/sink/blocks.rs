@@ -1,11 +1,15 @@
 //! `errors.deadletterqueue.order=aggregate` for sinks, and the warnings without it.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use super::first_start::steps_after_exit;
 use crate::sink::{EFFECT, VERSIONED_EFFECT, Writer, scene, sink};
+use crate::support::advice::paste;
 use crate::support::command::{Finished, run_files};
+use crate::support::connector::write_files;
 use crate::support::postgres::PASSWORD;
 use crate::support::{Connector, Scene, Walpost, Worker, wait};
 
@@ -369,18 +373,47 @@ fn without_apply_versions_a_replay_keeps_the_order_of_the_topic() {
 }
 
 #[test]
-fn the_advice_to_replay_warns_while_the_sink_ignores_its_blocks() {
+fn a_sink_gives_up_its_queue_only_without_blocked_keys_or_without_ordering() {
+    const BLOCKED: &str = "1 dead letter still blocks its key";
+    const TOPIC: &str = "errors.deadletterqueue.topic.name";
     let mut it = Setup::new("intolerant");
+    let tolerant = it.connector.clone();
     it.send(&[("A1", BAD)]);
     let mut walpost = it.start();
     it.expect_blocks(1);
     walpost.stop();
-    it.set("errors.tolerance", "none");
-    let mut walpost = it.start().allowing("errors.tolerance");
-    let page = format!("/page/connectors/{}", it.connector.name);
-    wait::until("the verdict has the caveat", wait::SOON, || {
-        walpost.get(&page).body.contains(OVERWRITES)
-    });
+    it.fix();
+    it.send(&[("A2", OK)]);
+    it.connector = tolerant.clone().without(TOPIC);
+    it.run("check").expect(2).says(&[BLOCKED, TOPIC]);
+    it.set(ORDER, "none");
+    it.run("check").expect(0);
+
+    let strict = tolerant.clone().set("errors.tolerance", "none");
+    let files = write_files(&it.worker, &[&strict]);
+    let mut refused = Walpost::start_files(files.clone(), &[]).allowing("errors.tolerance");
+    let steps = steps_after_exit(&mut refused, 2, &[BLOCKED]);
+    it.expect("A", "");
+    let (property, value) = steps[0].text.split_once('=').unwrap();
+    it.connector = strict.clone().set(property, value);
+    it.connector
+        .write(Path::new(files.last().unwrap()).parent().unwrap());
+    let mut walpost = it.start();
+    it.expect_blocks(2);
+    paste(&steps[1].text, 0).expect(0);
+    it.expect("A", "A1 A2");
+
+    // A discard without ordering leaves its block behind, which stops nothing.
+    it.scene
+        .sql("alter table effect add check (event_id <> 'B1')");
+    it.send(&[("B1", OK)]);
+    it.expect_blocks(1);
+    walpost.stop();
+    it.set(ORDER, "none");
+    it.run("dlq discard --id B1").expect(0);
+    it.expect_blocks(1);
+    it.connector = strict;
+    it.run("check").expect(0).warns(&[OVERWRITES]);
 }
 
 #[test]

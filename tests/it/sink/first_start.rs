@@ -113,6 +113,8 @@ fn a_new_name_with_the_same_statement_is_a_rename_or_a_confirmed_second_sink() {
     run_until(&mut scene, &renamed, 12);
 
     let second = old.named(&format!("{}-second", scene.name));
+    // A name that has never run has nothing to reset, so that confirms nothing.
+    run_files(&["offsets", "reset"], &worker, &[&second]).expect(0);
     let mut refused = Walpost::start(&worker, &[&second]);
     assert_eq!(steps_after_exit(&mut refused, 2, &[SAME]).len(), 2);
     let message = exit_message(&mut refused);
@@ -122,6 +124,8 @@ fn a_new_name_with_the_same_statement_is_a_rename_or_a_confirmed_second_sink() {
     run_until(&mut scene, &second, 13);
 
     // A rebuild needs no further confirmation.
-    run_files(&["offsets", "reset"], &worker, &[&second]).expect(0);
+    for _ in 0..2 {
+        run_files(&["offsets", "reset"], &worker, &[&second]).expect(0);
+    }
     run_files(&["check"], &worker, &[&second]).expect(0);
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
-use crate::support::command::run_files;
+use crate::support::command::{run, run_files};
+use crate::support::connector::write_files;
 use crate::support::{Scene, Walpost, wait};
 
 /// Counts the effects that came after a later event of their key.
@@ -60,6 +61,24 @@ fn several_tasks_ask_for_one_which_merges_the_backlog() {
     let mut walpost = Walpost::start(&worker, &[&several]);
     expect_effects(&mut scene, 1800);
     walpost.stop();
+
+    // The next start also notices a growth since the offsets were reset, or set in a new inbox.
+    run_files(&["offsets", "reset"], &worker, &[&several]).expect(0);
+    grow(&scene, 6);
+    run_files(&["check"], &worker, &[&several])
+        .expect(2)
+        .says(&["from 5 to 6 partitions"]);
+    scene.sql("truncate inbox");
+    let files = write_files(&worker, &[&several]);
+    let operand = format!("{}=earliest", scene.topic("loan"));
+    let mut arguments = vec!["offsets", "set"];
+    arguments.extend(files.iter().map(String::as_str));
+    arguments.push(&operand);
+    run(&arguments).expect(0);
+    grow(&scene, 7);
+    run_files(&["check"], &worker, &[&several])
+        .expect(2)
+        .says(&["from 6 to 7 partitions"]);
 }
 
 /// The lock delays one partition, so that the other task would overtake it.

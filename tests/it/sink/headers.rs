@@ -4,6 +4,7 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::BaseRecord;
 use serde_json::{Value, json};
 
+use super::first_start::steps_after_exit;
 use super::restores::released;
 use super::{UNTYPED_EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::command::run_files;
@@ -161,8 +162,16 @@ fn a_new_statement_gets_no_null_for_what_a_waiting_event_lacks() {
     Walpost::start(&worker, &[&raw]).expect_exit(4, &["E3", NOT_KEPT]);
     Walpost::start(&worker, &[&plain]).expect_exit(4, &["E2", "not valid JSON"]);
     scene.sql("delete from inbox where consumer ~ '^__walpost.waiting'");
-    Walpost::start(&worker, &[&raw]).expect_exit(2, &["E2", "has lost the value"]);
+    let mut walpost = Walpost::start(&worker, &[&raw]);
+    let texts = ["E2", "has lost the value", "apply.versions=delta"];
+    let steps = steps_after_exit(&mut walpost, 2, &texts);
     expect_effects(&mut scene, 0);
+    scene.sql(&steps[0].text);
+    // The duplicate of version 3 supplies what the inbox has not kept of it.
+    send(&writer, &[3, 2], "first");
+    let mut walpost = walpost.again();
+    expect_originals(&mut scene, &[1, 2, 3]);
+    walpost.stop();
 }
 
 #[test]

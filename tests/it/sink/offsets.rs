@@ -67,7 +67,9 @@ fn a_read_model_is_built_again_from_the_log() {
     assert!(!set("latest").text().contains(SKIPPED));
     let rewound = set("earliest").says(&[SKIPPED, "--dry-run", "offsets reset"]);
     paste(&Step::printed_in(&rewound.stdout)[0].text, 0).expect(0);
-    assert_eq!(scene.number("select count(*) from inbox"), Some(0));
+    assert_eq!(scene.number("select count(*) from inbox"), Some(1));
+    let count = "select count(*) from inbox where event_id like '%:partitions' and digest = '2'";
+    assert_eq!(scene.number(count), Some(1));
     scene.sql("truncate effect");
     let mut next = walpost.again();
     expect_effects(&mut scene, 103);
