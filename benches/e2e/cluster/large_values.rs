@@ -1,6 +1,6 @@
 //! Updates that leave a 20 kB value unchanged: reading it from the table, beside `REPLICA IDENTITY FULL`.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::meter::{FAST_POLL, Figures, Meter};
 use super::results::Results;
@@ -8,7 +8,7 @@ use crate::harness::audit;
 use crate::harness::backlog::{PARTITIONS, PUBLICATION, Setup, Stage};
 use crate::harness::options::Options;
 use crate::harness::workload::CHANGES;
-use crate::support::{random, wait};
+use crate::support::random;
 
 const VALUE_BYTES: usize = 20_000;
 const PER_TRANSACTION: u64 = 10;
@@ -110,13 +110,7 @@ impl Updates {
         let start = meter.start(walpost.pid());
         let mut figures = meter.finish(&start, FAST_POLL);
         walpost.stop();
-        let consumer = audit::follower(&kafka.bootstrap(), std::slice::from_ref(&topic));
-        let bytes = wait::value("a record", wait::SOON, || {
-            let record = consumer.poll(Duration::from_millis(100))?.ok()?;
-            Some(record.payload_len())
-        });
-        assert!(bytes > VALUE_BYTES, "a record lacks its value");
-        drop(consumer);
+        audit::large_values(&kafka.bootstrap(), &topic, self.rows, VALUE_BYTES);
         kafka.delete_topic(&topic);
         stage.drop_slot(&slot);
         figures.extend(&self.written);

@@ -101,6 +101,16 @@ pub(crate) fn count(bootstrap: &str, topic: &str) -> u64 {
     seen
 }
 
+/// One record for each row, and each with a value of more than `bytes`.
+pub(crate) fn large_values(bootstrap: &str, topic: &str, rows: u64, bytes: usize) {
+    let mut seen = 0;
+    read(bootstrap, topic, |message| {
+        assert!(message.payload_len() > bytes, "a record lacks its value");
+        seen += 1;
+    });
+    assert_eq!(seen, rows, "each row is one record of {topic}");
+}
+
 fn read(bootstrap: &str, topic: &str, mut visit: impl FnMut(&BorrowedMessage<'_>)) {
     let consumer = reader(bootstrap, topic);
     let mut open = partitions(&consumer, topic);
