@@ -13,7 +13,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, sqlstate};
-use crate::sink::consume::event::{Event, JSON_NULL};
+use crate::sink::consume::event::{Event, JSON_NULL, hash_key};
 
 /// The operation named in the errors of these statements.
 pub(in crate::sink) const ATTEMPT: &str = "query the inbox";
@@ -314,7 +314,7 @@ pub(super) fn waiting_event<'e>(
         has_own_id: true,
         legacy_id: None,
         key: key.map(Cow::Borrowed),
-        key_hash: None,
+        key_hash: key.map(|key| hash_key(key.as_bytes())),
         event_type: content.r#type.map(Cow::Owned),
         record_name: None,
         value_digest: content.sha256,
@@ -349,5 +349,12 @@ mod tests {
             assert_eq!(event.get("payload"), expected, "{content}");
             assert_eq!(event.is_tombstone(), expected.is_none(), "{content}");
         }
+    }
+
+    /// A replay finds the later events of a key by this hash.
+    #[test]
+    fn a_waiting_event_has_the_hash_of_its_key() {
+        let event = waiting_event("topic", "id", Some("key"), None, "{}").unwrap();
+        assert_eq!(event.key_hash, Some(hash_key(b"key")));
     }
 }

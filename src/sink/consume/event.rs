@@ -450,7 +450,7 @@ fn utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
 }
 
 /// The value of the inbox's column `key_hash`.
-fn hash_key(key: &[u8]) -> i32 {
+pub(in crate::sink) fn hash_key(key: &[u8]) -> i32 {
     let digest = Sha256::digest(key);
     i32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
