@@ -184,10 +184,6 @@ impl<'g> Assignment<'g> {
             .map(|(topic_partition, active)| (topic_partition, &active.checkpoint))
     }
 
-    pub(in crate::sink) fn owns(&self, topic_partition: &TopicPartition) -> bool {
-        self.partitions.contains_key(topic_partition)
-    }
-
     /// The active partitions of `topic`.
     pub(in crate::sink) fn heads(&self, topic: &str) -> Vec<PartitionHead> {
         self.active()

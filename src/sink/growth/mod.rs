@@ -154,9 +154,10 @@ pub(super) fn by_topic(
         .collect()
 }
 
-/// Whether the read model depends on the order in which a key's events arrive.
-pub(super) fn depends_on_order(sink: &SinkConnector) -> bool {
-    sink.versions == Versions::None
+/// Whether a sink with this `tasks.max` stops at a backlog. Other processes do not count: a cluster runs the sink in
+/// every worker, so no setting could end that stop.
+pub(super) fn stops_at_backlog(tasks: usize, versions: Versions) -> bool {
+    tasks > 1 && versions == Versions::None
 }
 
 /// Stops a sink with several tasks, which would merge a backlog slowly, by waiting for each other's commits.
@@ -167,24 +168,24 @@ pub(super) fn needs_one_task(topic: &GrownTopic) -> Failure {
     ))
     .detail(format!(
         "It has grown from {} to {} partitions, so a key's events can be in two of them. One task merges that \
-         backlog by its timestamps, but the sink has several tasks or processes.",
+         backlog by its timestamps, but the sink has several tasks.",
         topic.old_partitions, topic.partitions
     ))
     .step(Step::temporary_setting(
-        "Run the sink in one process and with one task, until it has caught up",
+        "Run the sink with one task until it has caught up",
         "tasks.max",
         "1",
     ))
     .coded(LogCode::SinkPartitionsAdded)
 }
 
-/// Fails if a start would stop with [`needs_one_task`] because of `tasks.max`.
+/// Fails if a start would stop with [`needs_one_task`].
 pub(super) async fn check_tasks(
     sink: &SinkConnector,
     db: &Transactional,
     cancel: CancellationToken,
 ) -> Result<(), Failure> {
-    if sink.tasks == 1 || !depends_on_order(sink) {
+    if !stops_at_backlog(sink.tasks, sink.versions) {
         return Ok(());
     }
     let stored = StoredOffsets::read(db, sink).await?;
@@ -242,6 +243,13 @@ mod tests {
         assert_eq!(pending(&uncounted, 3), Some((2, 3)));
         let recreated = [("t:1", "b 7"), ("t:1:start", "0 false")];
         assert_eq!(pending(&recreated, 3), None);
+    }
+
+    #[test]
+    fn the_advised_setting_alone_ends_the_stop() {
+        assert!(stops_at_backlog(2, Versions::None));
+        assert!(!stops_at_backlog(1, Versions::None));
+        assert!(!stops_at_backlog(2, Versions::Snapshot));
     }
 
     #[test]

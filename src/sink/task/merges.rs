@@ -206,12 +206,7 @@ impl Task {
             return Ok(None);
         };
         let sink = &self.context.sink;
-        // The consumer learns of the added partitions only some seconds later.
-        let is_alone = sink.tasks == 1
-            && (0..)
-                .take(merge.topic.old_partitions)
-                .all(|number| assignment.owns(&(merge.topic.name.clone(), number)));
-        let may_stop = !is_alone && growth::depends_on_order(sink);
+        let may_stop = growth::stops_at_backlog(sink.tasks, sink.versions);
         merge.is_late &= backlog.is_large();
         if may_stop && merge.is_late && backlog.has_unread_added_partition() {
             return Err(growth::needs_one_task(&merge.topic));
