@@ -416,6 +416,11 @@ fn decode_scalar<'r>(bytes: &'r [u8], converter: &Converter) -> DecodedText<'r> 
     Ok(unwrap_scalar(utf8(bytes)?, wrapping_of(converter))?)
 }
 
+/// A key without the quotes or envelope that `converter` removes; `None` if it is no text.
+pub(in crate::sink) fn key_text<'r>(key: &'r [u8], converter: &Converter) -> Option<Cow<'r, str>> {
+    decode_scalar(key, converter).ok().flatten()
+}
+
 pub(in crate::sink) fn wrapping_of(converter: &Converter) -> Wrapping {
     match converter {
         Converter::Json(json) if json.schemas => Wrapping::JsonWithSchema,

@@ -1,4 +1,4 @@
-//! Looks up and reads what a sink has yet to apply of a topic that has gained partitions.
+//! Looks up and reads what a sink has yet to apply of a topic that is merged.
 
 use std::hash::BuildHasher as _;
 use std::ops::ControlFlow;
@@ -14,6 +14,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::SinkConnector;
 use crate::kafka::{KeyPartitioner, Offsets, scan_ranges};
+use crate::sink::consume::event::key_text;
 use crate::sink::consume::group::settings;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::position::TopicPartition;
@@ -144,7 +145,7 @@ impl TopicBacklog {
         scan_ranges(
             &settings(sink, "search")?,
             (&starts, &ends),
-            "read the backlog of a topic that has gained partitions",
+            "read the backlog of a topic to merge its partitions",
             cancel,
             |record| {
                 let number = record.partition() as usize;
@@ -156,8 +157,12 @@ impl TopicBacklog {
                     return ControlFlow::Break(());
                 }
                 bytes[number] += record.key_len() + record.payload_len();
-                let key = record.key();
-                let old_partition = key.and_then(|key| {
+                let written = record.key();
+                let text = written.and_then(|key| key_text(key, &sink.converters.key));
+                let key = text.as_deref().map(str::as_bytes).or(written);
+                // Without a growth, it is the quotes or the envelope that have moved a key.
+                let old_key = if self.topic.has_grown() { written } else { key };
+                let old_partition = old_key.and_then(|key| {
                     KeyPartitioner::Murmur2.partition(key, self.topic.old_partitions as u32)
                 });
                 partition.records.push(ScannedRecord {

@@ -4,6 +4,9 @@
 //! pending, a task therefore reads ahead in all partitions of the topic, and applies a record only once the
 //! earlier records of its key are applied. That reads every record twice, so it is done only after a growth.
 //!
+//! Quotes or an envelope move keys too, because producers hash a key's bytes. A `key.converter` that removes another
+//! wrapping therefore counts as a growth by no partitions.
+//!
 //! This file has what the database stores, `backlog` reads ahead, and `window` orders what was read.
 
 pub(super) mod backlog;
@@ -16,9 +19,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
+use crate::common::event_id::Wrapping;
 use crate::common::log::LogCode;
 use crate::config::{SinkConnector, Versions};
 use crate::postgres::Transactional;
+use crate::sink::consume::event::wrapping_of;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::position::store::{OffsetChanges, StoredOffsets};
 use crate::sink::position::{PartitionLog, TopicId, TopicPartition};
@@ -55,6 +60,11 @@ pub(super) struct GrownTopic {
 }
 
 impl GrownTopic {
+    /// Otherwise only the format of its keys has changed.
+    pub(super) fn has_grown(&self) -> bool {
+        self.partitions > self.old_partitions
+    }
+
     /// The offset before which the database has applied a partition's records.
     pub(super) fn stored_offset(
         &self,
@@ -73,11 +83,13 @@ impl Growth {
         serde_json::from_str(stored.growth(topic, id)?).ok()
     }
 
-    /// The topic's last growth, which is a new one if `log` has more partitions than the database knows of.
+    /// The topic's last growth, which is a new one if `log` has more partitions than the database knows of, or if
+    /// the topic was last read with another `key_wrapping`.
     pub(super) fn current(
         stored: &StoredOffsets,
         topic: &str,
         log: &PartitionLog,
+        key_wrapping: Wrapping,
         now_ms: i64,
     ) -> Option<Self> {
         let last = Self::stored(stored, topic, log.topic_id);
@@ -85,12 +97,14 @@ impl Growth {
             Some(growth) => growth.partitions,
             None => stored.first_partition_count(topic, log)?,
         };
-        if log.partitions <= known {
+        let is_reformatted =
+            known > 1 && stored.has_other_key_format(topic, log.topic_id, key_wrapping);
+        if log.partitions <= known && !is_reformatted {
             return last;
         }
         let unfinished = last.and_then(|growth| growth.merge);
         Some(Self {
-            partitions: log.partitions,
+            partitions: log.partitions.max(known),
             merge: Some(PendingMerge {
                 old_partitions: unfinished.map_or(known, |merge| merge.old_partitions),
                 until_ms: now_ms + PRODUCER_DELAY_MS,
@@ -191,9 +205,11 @@ pub(super) async fn check_tasks(
     let stored = StoredOffsets::read(db, sink).await?;
     let lookup = move |client: &OffsetClient, sink: &SinkConnector| {
         let logs = client.all_logs(sink)?;
+        let key_wrapping = wrapping_of(&sink.converters.key);
         for (name, log) in by_topic(&logs) {
-            let growth = Growth::current(&stored, name, log, now_ms());
-            let Some(topic) = growth.and_then(|growth| growth.pending(name, log.topic_id)) else {
+            let growth = Growth::current(&stored, name, log, key_wrapping, now_ms());
+            let pending = growth.and_then(|growth| growth.pending(name, log.topic_id));
+            let Some(topic) = pending.filter(GrownTopic::has_grown) else {
                 continue;
             };
             let backlog = TopicBacklog::look_up(client, &stored, &topic)?;
@@ -215,6 +231,7 @@ mod tests {
     const ID: TopicId = TopicId(0xa);
 
     /// The old and the new partition count of the pending merge. `ID` in the rows stands for the topic's id.
+    /// The sink's converter removes quotes.
     fn pending(rows: &[(&str, &str)], partitions: usize) -> Option<(usize, usize)> {
         let id = ID.to_string();
         let stored: StoredOffsets = rows
@@ -228,7 +245,7 @@ mod tests {
             end: 0,
             commit: None,
         };
-        let topic = Growth::current(&stored, "t", &log, 0)?.pending("t", ID)?;
+        let topic = Growth::current(&stored, "t", &log, Wrapping::Json, 0)?.pending("t", ID)?;
         Some((topic.old_partitions, topic.partitions))
     }
 
@@ -243,6 +260,39 @@ mod tests {
         assert_eq!(pending(&uncounted, 3), Some((2, 3)));
         let recreated = [("t:1", "b 7"), ("t:1:start", "0 false")];
         assert_eq!(pending(&recreated, 3), None);
+    }
+
+    #[test]
+    fn only_another_stored_key_format_begins_a_merge_without_a_growth() {
+        let counted = ("t:ID:partitions", "2");
+        let plain = ("t:ID:keys", "plain");
+        assert_eq!(pending(&[counted], 2), None, "an upgrade");
+        assert_eq!(pending(&[counted, ("t:ID:keys", "json")], 2), None);
+        assert_eq!(pending(&[counted, plain], 2), Some((2, 2)));
+        assert_eq!(
+            pending(&[counted, ("t:ID:keys", "envelope")], 2),
+            Some((2, 2))
+        );
+        assert_eq!(
+            pending(&[counted, plain], 1),
+            Some((2, 2)),
+            "outdated metadata"
+        );
+        assert_eq!(
+            pending(&[("t:ID:partitions", "1"), plain], 1),
+            None,
+            "no key can move"
+        );
+    }
+
+    #[test]
+    fn another_key_format_neither_hides_nor_repeats_a_growth() {
+        let plain = ("t:ID:keys", "plain");
+        assert_eq!(pending(&[("t:ID:partitions", "2"), plain], 3), Some((2, 3)));
+        let merging = r#"{"partitions":3,"merge":{"old_partitions":2,"until_ms":5,"ends":null}}"#;
+        assert_eq!(pending(&[("t:ID:growth", merging), plain], 3), Some((2, 3)));
+        let merged = r#"{"partitions":3,"merge":null}"#;
+        assert_eq!(pending(&[("t:ID:growth", merged), plain], 3), Some((3, 3)));
     }
 
     #[test]

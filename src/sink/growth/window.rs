@@ -9,7 +9,7 @@ pub(super) struct ScannedRecord {
     pub(super) offset: i64,
     pub(super) time_ms: i64,
     pub(super) key_hash: Option<u64>,
-    /// Kafka's default partitioner would have chosen another partition before the growth.
+    /// Kafka's default partitioner would have chosen another partition before the growth, or for the plain key.
     pub(super) seems_moved: bool,
 }
 

@@ -17,6 +17,7 @@ use crate::common::text::counted;
 use crate::config::SinkConnector;
 use crate::sink::apply::read_model::{Fenced, ReadModel};
 use crate::sink::apply::retention::compacted_topics;
+use crate::sink::consume::event::wrapping_of;
 use crate::sink::position;
 
 /// Gaps that one error message lists.
@@ -184,8 +185,10 @@ pub(in crate::sink) async fn store(
     changes.track_group(stored, sink.group());
     changes.track_statement(stored, &sink.statement);
     changes.track_id_header(stored, &sink.headers.id);
+    let key_wrapping = wrapping_of(&sink.converters.key);
     for ((topic_partition, resumption), log) in resumptions.iter().zip(logs.values()) {
         changes.track_topic(stored, topic_partition, log);
+        changes.track_key_format(stored, &topic_partition.0, log.topic_id, key_wrapping);
         changes.replace(
             stored,
             topic_partition,

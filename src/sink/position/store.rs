@@ -19,6 +19,7 @@ use super::legacy_metadata::InboxEvidence;
 use super::resume::set_offsets_step;
 use super::{Checkpoint, PartitionLog, Position, TopicId, TopicPartition};
 use crate::common::error::{Class, Failure};
+use crate::common::event_id::Wrapping;
 use crate::common::log::LogCode;
 use crate::config::{EventHeaders, Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Query, Transactional, literal, number};
@@ -110,6 +111,20 @@ fn count_key(topic_partition: &TopicPartition, log: &PartitionLog) -> String {
 /// The key of a topic's last growth.
 fn growth_key(topic: &str, id: TopicId) -> String {
     format!("{topic}:{id}:growth")
+}
+
+/// The key of the [`key_format`] with which a topic was last read.
+fn key_format_key(topic: &str, id: TopicId) -> String {
+    format!("{topic}:{id}:keys")
+}
+
+/// The stored name of what `key.converter` removes from a key.
+fn key_format(wrapping: Wrapping) -> &'static str {
+    match wrapping {
+        Wrapping::None => "plain",
+        Wrapping::Json => "json",
+        Wrapping::JsonWithSchema => "envelope",
+    }
 }
 
 /// The offset rows of one sink, by key.
@@ -246,6 +261,18 @@ impl StoredOffsets {
 
     pub(in crate::sink) fn growth(&self, topic: &str, id: TopicId) -> Option<&str> {
         self.0.get(&growth_key(topic, id)).map(String::as_str)
+    }
+
+    /// Whether the topic was last read with another format of its keys. Versions before 0.10.0 store none.
+    pub(in crate::sink) fn has_other_key_format(
+        &self,
+        topic: &str,
+        id: TopicId,
+        wrapping: Wrapping,
+    ) -> bool {
+        self.0
+            .get(&key_format_key(topic, id))
+            .is_some_and(|last| last != key_format(wrapping))
     }
 
     /// Whether a partition was added after the sink had begun to read its topic.
@@ -390,6 +417,21 @@ impl OffsetChanges {
         if !stored.0.contains_key(&key) {
             self.rows
                 .insert(key, (None, log.partitions.to_string(), false));
+        }
+    }
+
+    /// Records what [`StoredOffsets::has_other_key_format`] needs. The merge that a change begins must be stored first.
+    pub(super) fn track_key_format(
+        &mut self,
+        stored: &StoredOffsets,
+        topic: &str,
+        id: TopicId,
+        wrapping: Wrapping,
+    ) {
+        let key = key_format_key(topic, id);
+        let name = key_format(wrapping);
+        if stored.0.get(&key).map(String::as_str) != Some(name) {
+            self.rows.insert(key, (None, name.to_owned(), true));
         }
     }
 

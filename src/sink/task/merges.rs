@@ -1,4 +1,4 @@
-//! Holds back a task's records while a topic that has gained partitions is merged.
+//! Holds back a task's records while a topic whose keys have moved is merged.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use super::{Interval, Task};
 use crate::common::error::Failure;
 use crate::sink::apply::foreign_keys::{Violation, token};
 use crate::sink::consume::assignment::{Assignment, PartitionHead};
+use crate::sink::consume::event::wrapping_of;
 use crate::sink::growth::backlog::TopicBacklog;
 use crate::sink::growth::window::Window;
 use crate::sink::growth::{self, GrownTopic, Growth};
@@ -95,20 +96,29 @@ impl Task {
         stored: &StoredOffsets,
         logs: &BTreeMap<TopicPartition, PartitionLog>,
     ) -> Result<bool, Failure> {
+        let key_wrapping = wrapping_of(&self.context.sink.converters.key);
         for (name, log) in growth::by_topic(logs) {
             let mut pending = None;
-            if let Some(growth) = Growth::current(stored, name, log, growth::now_ms()) {
+            if let Some(growth) = Growth::current(stored, name, log, key_wrapping, growth::now_ms())
+            {
+                pending = growth.pending(name, log.topic_id);
                 if let Some(changes) = growth.changes(stored, name, log.topic_id) {
                     if !self.block_on(self.read_model()?.store(&changes))? {
                         return Ok(false);
                     }
-                    info!(
-                        topic = name,
-                        partitions = log.partitions,
-                        "the topic has gained partitions; merging them by timestamp"
-                    );
+                    if pending.as_ref().is_some_and(GrownTopic::has_grown) {
+                        info!(
+                            topic = name,
+                            partitions = log.partitions,
+                            "the topic has gained partitions; merging them by timestamp"
+                        );
+                    } else {
+                        info!(
+                            topic = name,
+                            "key.converter has changed; merging the topic's partitions by timestamp"
+                        );
+                    }
                 }
-                pending = growth.pending(name, log.topic_id);
             }
             assignment
                 .partition_counts
@@ -206,7 +216,8 @@ impl Task {
             return Ok(None);
         };
         let sink = &self.context.sink;
-        let may_stop = growth::stops_at_backlog(sink.tasks, sink.versions);
+        let may_stop =
+            merge.topic.has_grown() && growth::stops_at_backlog(sink.tasks, sink.versions);
         merge.is_late &= backlog.is_large();
         if may_stop && merge.is_late && backlog.has_unread_added_partition() {
             return Err(growth::needs_one_task(&merge.topic));

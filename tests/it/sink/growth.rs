@@ -1,7 +1,8 @@
-//! A topic gains partitions, which moves keys to the new partitions and between the old ones.
+//! A topic gains partitions, which moves keys to the new partitions and between the old ones. Quotes move keys too.
 
 use std::time::Duration;
 
+use crate::changes::JSON_CONVERTER;
 use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
@@ -79,6 +80,42 @@ fn several_tasks_ask_for_one_which_merges_the_backlog() {
     run_files(&["check"], &worker, &[&several])
         .expect(2)
         .says(&["from 6 to 7 partitions"]);
+}
+
+/// The partitioner puts `L4` into partition 1, and `"L4"` into partition 0.
+#[test]
+fn a_new_key_converter_merges_a_backlog_of_plain_and_quoted_keys() {
+    let mut scene = scene("requoted");
+    let (writer, worker) = (Writer::new(&scene, 2), scene.worker());
+    let plain = sink(&scene, EFFECT).set("batch.size", "50");
+    writer.send("E1", "L4", 0, "{}");
+    writer.flush();
+    let mut walpost = Walpost::start(&worker, &[&plain]);
+    expect_effects(&mut scene, 1);
+    walpost.stop();
+    for number in 2..1000 {
+        writer.send(&format!("E{number}"), "L4", 0, "{}");
+    }
+    writer.send("E1000", "\"L4\"", 0, "{}");
+    writer.flush();
+
+    let quoted = plain
+        .set("key.converter", JSON_CONVERTER)
+        .set("tasks.max", "2")
+        .set("consumer.override.heartbeat.interval.ms", "100");
+    run_files(&["check"], &worker, &[&quoted]).expect(0);
+    let mut walpost = Walpost::start(&worker, &[&quoted]);
+    walpost.wait_log("key.converter has changed; merging");
+    expect_effects(&mut scene, 1000);
+    walpost.stop();
+    assert_eq!(
+        scene.number("select count(distinct key) from effect"),
+        Some(1)
+    );
+    assert_eq!(scene.number(OVERTAKEN), Some(0));
+    // Otherwise every start would begin another merge.
+    let stored = "select count(*) from inbox where event_id like '%:keys' and digest <> 'plain'";
+    assert_eq!(scene.number(stored), Some(1));
 }
 
 /// The lock delays one partition, so that the other task would overtake it.
