@@ -90,6 +90,12 @@ impl Oracle {
             || (has_other_name && self.has_lost_slot)
     }
 
+    /// The stream has passed over events, and may deliver later ones of their keys before anyone recovers them.
+    /// From then on, no step can publish them in their order.
+    pub(super) fn note_skipped_events(&mut self) {
+        self.unordered_events = None;
+    }
+
     /// With these steps, the operator accepts that events arrive after later ones of their keys.
     pub(super) fn note_step(&mut self, step: &Step) {
         self.deleted_events.note_step(step);

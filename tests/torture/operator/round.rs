@@ -202,6 +202,9 @@ impl Round<'_> {
                 let finished = self.deployment.set_offset_to_wal_end();
                 if finished.code == Some(0) {
                     self.oracle.deleted_events.note_offset_set();
+                    if self.plan.is_hasty {
+                        self.oracle.note_skipped_events();
+                    }
                 }
                 self.follow_output(&finished);
             }
@@ -264,6 +267,7 @@ impl Round<'_> {
             self.await_delivery();
         }
         self.deployment.publish(&publication, table);
+        self.oracle.note_skipped_events();
     }
 
     fn lose_slot(&mut self, operation: Operation) {
