@@ -86,7 +86,7 @@ advisories: ## fail if the bundled OpenSSL is out of support, or a dependency ha
 	@packaging/openssl-support
 	$(CARGO) deny --locked check advisories
 
-fuzz-check: ## type-check the fuzz targets on the stable toolchain
+fuzz-check: ## type-check the fuzz targets
 	@CARGO=$(CARGO) fuzz/run --check
 
 mutants-check: ## verify that every module of `make mutants` exists and has unit tests
@@ -105,7 +105,6 @@ test-all: ## the tests of all three tiers, and check-targets; installs several G
 	@$(if $(TESTS),,$(MAKE) --no-print-directory check-targets)
 
 check-targets: ## type-check the crate and its unit tests for macOS and musl; part of test-weekly
-	$(INSTALL) rust_targets
 	@tests/check-targets
 
 test-long: ## hours: both transports, up to 200 torture rounds per mode, the injected bugs, fuzzing and mutants
@@ -170,7 +169,7 @@ test-matrix: ## the integration tests on each server version (POSTGRES_VERSIONS=
 	done; \
 	if [ -n "$$failed" ]; then echo "test-matrix: failed on$${failed#,}" >&2; exit 1; fi
 
-fuzz: ## every fuzz target for FUZZ_SECONDS each (FUZZ_TARGETS="avro pgoutput"); needs a nightly toolchain
+fuzz: ## every fuzz target for FUZZ_SECONDS each (FUZZ_TARGETS="avro pgoutput")
 	@CARGO=$(CARGO) fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
 bench: ## throughput, CPU time, memory, latency; BENCH_DEBEZIUM=1 compares
@@ -225,7 +224,7 @@ services-ci: ## install the dependencies of .ci/run
 	$(INSTALL) $(FOR_EXTENDED) torture_kafka faketime book
 
 services: services-ci ## install all test dependencies
-	$(INSTALL) $(FOR_TESTS) rust_targets
+	$(INSTALL) $(FOR_TESTS)
 
 clean: ## remove build results; downloads in $WALPOST_CACHE stay
 	$(CARGO) clean

@@ -9,7 +9,7 @@
 # With `--target connect`, a replacement for debezium/connect; see docs/connect-image.md.
 
 # The builder's C library must not be newer than that of either final image, and the connect image is Debian 12.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 # librdkafka is built by CMake; OpenSSL, curl and zstd are built from source and linked in.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends cmake \

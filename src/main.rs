@@ -5,6 +5,7 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 
 use mimalloc::MiMalloc;
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -21,7 +22,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if layout.size() >= LARGE_BYTES {
-            mi_collect(false);
+            mimalloc::collect(false);
         }
         // SAFETY: see above.
         unsafe { MiMalloc.alloc(layout) }
@@ -46,20 +47,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// `mi_option_purge_delay`, which the crate does not export.
-const PURGE_DELAY: c_int = 15;
-
 /// How long the allocator keeps free pages. This exceeds the time between two reads of a backlog, each of
 /// which would otherwise fault its buffers in again.
 const PURGE_DELAY_MS: c_long = 100;
 
-#[expect(unsafe_code, reason = "the mimalloc crate has no options")]
-// SAFETY: the signatures are those of mimalloc.h, and an unknown option is ignored.
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-    safe fn mi_option_set_default(option: c_int, value: c_long);
-    #[cfg(test)]
-    safe fn mi_option_get(option: c_int) -> c_long;
+#[expect(unsafe_code, reason = "only the C interface sets a default")]
+fn set_default_purge_delay() {
+    // SAFETY: this takes no pointer, and runs before another thread uses the option.
+    unsafe { mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS) }
 }
 
 /// mimalloc replaces glibc's other functions, but lacks this one, which the library calls.
@@ -67,21 +62,21 @@ unsafe extern "C" {
 // SAFETY: the signature is that of malloc.h, and no other part of the program defines the name.
 #[unsafe(no_mangle)]
 extern "C" fn malloc_trim(_padding: usize) -> c_int {
-    mi_collect(true);
+    mimalloc::collect(true);
     1
 }
 
 fn main() -> ! {
-    mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
+    set_default_purge_delay();
     walpost::main()
 }
 
 /// mimalloc reads its variables when it is loaded, so the test runs itself again.
 #[test]
-fn the_option_is_the_purge_delay_and_its_variable_wins() {
+fn the_variable_overrides_the_purge_delay() {
     if std::env::var("MIMALLOC_PURGE_DELAY").as_deref() == Ok("77") {
-        mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
-        return assert_eq!(mi_option_get(PURGE_DELAY), 77);
+        set_default_purge_delay();
+        return assert_eq!(mimalloc::option_get(mi_option_purge_delay), 77);
     }
     let mut again = std::process::Command::new(std::env::current_exe().unwrap());
     let output = again.env("MIMALLOC_PURGE_DELAY", "77").output().unwrap();

@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 120
     container:
       # The tests install packages of Debian 12, build images and boot a system with systemd.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size 1g
     steps:
       - uses: actions/checkout@v5
@@ -28,11 +28,16 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-python@v6
       - uses: mamba-org/setup-micromamba@v2
       - name: Prepare the container
         run: |

@@ -20,7 +20,7 @@ permissions:
 
 env:
   # The oldest version that the README promises.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   ubuntu:

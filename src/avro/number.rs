@@ -107,7 +107,7 @@ pub(crate) fn decimal(
     text: &str,
     scale: i32,
     precision: Option<u64>,
-) -> Result<SmallVec<[u8; 16]>, &'static str> {
+) -> Result<SmallVec<u8, 16>, &'static str> {
     let digits = Digits::parse(text).ok_or(NOT_DECIMAL)?;
     let zeros = digits.zeros(scale);
     let zeros = zeros.ok_or("the number has more fractional digits than the decimal's scale")?;

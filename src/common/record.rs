@@ -21,7 +21,7 @@ pub(crate) struct Record<'a> {
     /// Value bytes; `None` is a tombstone.
     pub(crate) value: Option<Cow<'a, [u8]>>,
     /// Headers in order; names may repeat.
-    pub(crate) headers: SmallVec<[Header<'a>; 4]>,
+    pub(crate) headers: SmallVec<Header<'a>, 4>,
     /// Milliseconds since the Unix epoch; `None` lets the producer take the wall clock.
     pub(crate) timestamp_ms: Option<i64>,
 }

@@ -9,7 +9,7 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::*;
 use crate::common::error::Class;
@@ -63,10 +63,10 @@ pub(super) fn record<'a>(key: &'a str, id: &'a str, value: &'a [u8]) -> Record<'
         partition: None,
         key: Some(Cow::Borrowed(key.as_bytes())),
         value: Some(Cow::Borrowed(value)),
-        headers: smallvec![Header {
+        headers: SmallVec::from([Header {
             name: Cow::Borrowed("id"),
             value: Some(Cow::Borrowed(id.as_bytes())),
-        }],
+        }]),
         timestamp_ms: Some(1_700_000_000_000),
     }
 }

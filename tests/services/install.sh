@@ -33,7 +33,6 @@
 #       zig                  a C compiler for other machines and older C libraries, for `make release`
 #       helm                 Helm and the schemas of Kubernetes; needs Go and Python
 #       book                 mdBook and the link checker lychee, from conda-forge; needs micromamba
-#       rust_targets         a Rust that type-checks for macOS and musl, from conda-forge; needs micromamba
 #       kafka-VERSION        that version of Kafka, such as kafka-3.9.1
 #       13 | 14 | ... | 19   that version of Postgres
 #
@@ -58,7 +57,6 @@ lychee_version=0.23.0
 mdbook_version=0.5.2
 pgx_version=5.13.0
 prometheus_operator_version=0.93.0
-rust_targets_version=1.96.0
 zig_version=0.17.1
 zigbuild_version=0.24.1
 declare -A postgres_versions=([13]=13.22.0 [14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0 [19]=19.0.0)
@@ -294,14 +292,6 @@ book() {
     [ "$("$folder/bin/mdbook" --version 2>/dev/null)" = "mdbook v$mdbook_version" ] &&
         [ "$("$folder/bin/lychee" --version 2>/dev/null)" = "lychee $lychee_version" ] && return
     conda "$folder" "mdbook=$mdbook_version" "lychee=$lychee_version"
-}
-
-# conda-forge has no standard library for musl, so tests/check-targets derives it from the source.
-rust_targets() {
-    local folder=$cache/rust-targets
-    [ "$(cat "$folder/complete" 2>/dev/null)" = "$rust_targets_version" ] && return
-    conda "$folder" {rust,rust-src,rust-std-aarch64-apple-darwin}"=$rust_targets_version"
-    echo "$rust_targets_version" >"$folder/complete"
 }
 
 # Maven's builds of Postgres have no tools besides initdb and pg_ctl.
@@ -610,9 +600,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         previous_debezium | old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
-        book | pngquant | registry | rust_targets | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
+        book | pngquant | registry | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, rust_targets, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

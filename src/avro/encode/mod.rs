@@ -12,7 +12,7 @@ mod mismatch;
 mod scalar;
 mod union;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub(crate) use mismatch::Mismatch;
 
@@ -248,7 +248,7 @@ fn write_long(out: &mut Vec<u8>, number: i64) {
 /// Finds the members of an object for the fields of a record.
 struct Matcher<D> {
     object: D,
-    matched: SmallVec<[bool; 64]>,
+    matched: SmallVec<bool, 64>,
     /// Where a search begins, since members often come in the order of the fields.
     next: usize,
 }
@@ -257,7 +257,7 @@ impl<'d, D: Datum<'d>> Matcher<D> {
     fn new(object: D, members: usize) -> Self {
         Self {
             object,
-            matched: smallvec![false; members],
+            matched: smallvec::from_elem(false, members),
             next: 0,
         }
     }

@@ -108,7 +108,7 @@ impl Encoder<'_> {
     ) -> Encoded {
         let schema = self.schema;
         let kinds = || branches.iter().map(|id| schema.get(*id));
-        let mut suited: SmallVec<[(u8, usize); 4]> = kinds()
+        let mut suited: SmallVec<(u8, usize), 4> = kinds()
             .enumerate()
             .filter_map(|(index, kind)| Some((rank(kind, shape)?, index)))
             .collect();
@@ -175,8 +175,8 @@ impl Encoder<'_> {
         let candidates = self.candidates(branches, datum, members);
         let start = self.out.len();
         let before = self.losses;
-        let mut fits = SmallVec::<[Fit; 4]>::new();
-        let mut failures = SmallVec::<[(&Type, Mismatch); 4]>::new();
+        let mut fits = SmallVec::<Fit, 4>::new();
+        let mut failures = SmallVec::<(&Type, Mismatch), 4>::new();
         let schema = self.schema;
         let is_trial = usize::from(candidates.len() > 1);
         self.trials.level += is_trial;
@@ -247,7 +247,7 @@ impl Encoder<'_> {
                 }
             }
             (Type::Union(branches), Shape::Array(_) | Shape::Object(_)) => {
-                let suited: SmallVec<[&Type; 4]> = branches
+                let suited: SmallVec<&Type, 4> = branches
                     .iter()
                     .map(|id| schema.get(*id))
                     .filter(|kind| rank(kind, &shape).is_some())
@@ -271,7 +271,7 @@ impl Encoder<'_> {
         branches: &[TypeId],
         datum: impl Datum<'d>,
         members: usize,
-    ) -> SmallVec<[usize; 4]> {
+    ) -> SmallVec<usize, 4> {
         let kinds = || branches.iter().map(|id| self.schema.get(*id)).enumerate();
         let records = || kinds().filter_map(|(index, kind)| Some((index, record_of(kind)?)));
         let declared = self.declared_records(branches, datum);
@@ -308,19 +308,19 @@ impl Encoder<'_> {
         &self,
         branches: &[TypeId],
         datum: impl Datum<'d>,
-    ) -> SmallVec<[usize; 4]> {
+    ) -> SmallVec<usize, 4> {
         if !datum.declares_name() {
             return SmallVec::new();
         }
         let record = |index: usize| record_of(self.schema.get(branches[index]));
-        let named: SmallVec<[usize; 4]> = (0..branches.len())
+        let named: SmallVec<usize, 4> = (0..branches.len())
             .filter(|index| record(*index).is_some_and(|record| datum.has_name(record)))
             .collect();
         let exact = named.iter().copied().find(|index| {
             let name = self.schema.full_name(branches[*index]);
             name.is_some_and(|name| datum.has_full_name(name))
         });
-        exact.map_or(named, |index| smallvec::smallvec![index])
+        exact.map_or(named, |index| SmallVec::from([index]))
     }
 }
 
@@ -333,7 +333,7 @@ fn record_of(kind: &Type) -> Option<&Record> {
 
 /// The one branch that omits least. If several omit nothing, the record that is named like the
 /// object comes first and a map last. Any other choice would guess the event's type.
-fn best(fits: &mut SmallVec<[Fit; 4]>, before: EncodeLosses) -> Result<Option<&Fit>, Mismatch> {
+fn best(fits: &mut SmallVec<Fit, 4>, before: EncodeLosses) -> Result<Option<&Fit>, Mismatch> {
     let order = |fit: &Fit| {
         let is_complete = fit.losses.omitted == before.omitted;
         (

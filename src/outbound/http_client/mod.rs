@@ -118,13 +118,13 @@ impl fmt::Debug for HttpClient {
 impl HttpClient {
     pub(crate) fn new(options: HttpOptions) -> Result<Self, Failure> {
         let proxies = match &options.proxy {
-            Proxy::Direct => Matcher::builder().build(),
+            Proxy::Direct => Matcher::builder().build_lossy(),
             Proxy::Environment => Matcher::from_env(),
             // The matcher would ignore an invalid URL and connect directly.
             Proxy::Url(url) if url.parse().ok().as_ref().and_then(origin_of).is_none() => {
                 return Err(Failure::config("invalid proxy; expected http://host:port"));
             }
-            Proxy::Url(url) => Matcher::builder().all(url).build(),
+            Proxy::Url(url) => Matcher::builder().all(url).build_lossy(),
         };
         Ok(Self(Arc::new(Shared {
             tls: tls::Connector::new(&options)?,

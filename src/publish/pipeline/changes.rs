@@ -173,7 +173,7 @@ impl Pipeline {
             self.drop_reporter.dropped(item, dropped);
             return Ok(RowOutcome::Dropped);
         }
-        let mut topics = SmallVec::<[PreparedTopic; 3]>::new();
+        let mut topics = SmallVec::<PreparedTopic, 3>::new();
         for change in &mut converted.records {
             // The rows of a COPY share an LSN, so this may not be the rejected row. It is never skipped for that.
             if let Some(rejection) = self.poison.earlier_rejection(item, &change.record)

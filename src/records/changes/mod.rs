@@ -90,7 +90,7 @@ pub(crate) struct ChangeRecord<'a> {
 /// The records of one row or message, which must be published together or not at all.
 #[derive(Default)]
 pub(crate) struct ChangeRecords<'a> {
-    pub(crate) records: SmallVec<[ChangeRecord<'a>; 1]>,
+    pub(crate) records: SmallVec<ChangeRecord<'a>, 1>,
     /// Why the first record that is missing was dropped.
     pub(crate) dropped: Option<Dropped>,
 }

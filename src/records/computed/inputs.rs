@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::format::{Format, Reason};
 use super::members::{Wanted, check_step};
@@ -103,11 +103,11 @@ impl Inputs {
         old: Option<Tuple<'_>>,
         render: impl FnOnce(&Values<'_>) -> T,
     ) -> T {
-        let mut columns: SmallVec<[ColumnText<'_>; 16]> = SmallVec::new();
+        let mut columns: SmallVec<ColumnText<'_>, 16> = SmallVec::new();
         for input in &self.columns {
             columns.push(table.columns[input.position].masked_text(new, old));
         }
-        let mut json: SmallVec<[Option<&str>; 16]> = smallvec![None; self.slots];
+        let mut json: SmallVec<Option<&str>, 16> = smallvec::from_elem(None, self.slots);
         for (input, text) in self.columns.iter().zip(&columns) {
             if let (Some(document), Ok(Some(text))) = (&input.document, text) {
                 document.find(text, &mut json);

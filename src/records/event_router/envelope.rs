@@ -18,7 +18,7 @@ const REMEMBERED_MAX: usize = 10_000;
 type Layout<'n> = (String, Vec<(&'n str, Arc<Schema>)>);
 
 /// The members of an envelope.
-pub(super) type Members<'n> = SmallVec<[(&'n str, Arc<Schema>); 8]>;
+pub(super) type Members<'n> = SmallVec<(&'n str, Arc<Schema>), 8>;
 
 /// An envelope, and the schemas that its members were made from.
 type ExactEnvelope = (Arc<Schema>, Vec<Arc<Schema>>);

@@ -13,8 +13,6 @@ mod trace;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use smallvec::smallvec;
-
 use super::columns::{Row, Table};
 use super::computed::{self, Templates};
 use super::convert::avro::AvroWriters;
@@ -459,7 +457,7 @@ fn envelope<'a>(
     }
     let version = version(options, roles, content)?;
     let fields = || -> Result<_, RowProblem> {
-        let mut fields: Members<'_> = smallvec![("payload", Arc::clone(&payload_schema))];
+        let mut fields = Members::from([("payload", Arc::clone(&payload_schema))]);
         for (placement, at) in members() {
             match at.and_then(|at| content.schema(at)) {
                 Some(schema) => fields.push((&placement.alias, schema)),

@@ -195,7 +195,7 @@ impl Plain {
     fn add_json_headers<'a>(
         &self,
         cell: impl Fn(usize) -> Cell<'a> + Copy,
-        headers: &mut SmallVec<[Header<'a>; 4]>,
+        headers: &mut SmallVec<Header<'a>, 4>,
     ) -> Result<(), NotPlain> {
         let text = match self.json_headers.map(cell) {
             None | Some(Cell::Null) => return Ok(()),
@@ -258,7 +258,7 @@ pub(in crate::records) struct Slices<'a> {
     routing_value: &'a [u8],
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
-    headers: SmallVec<[Header<'a>; 4]>,
+    headers: SmallVec<Header<'a>, 4>,
     partition: Option<i32>,
     timestamp_ms: i64,
 }

@@ -427,7 +427,7 @@ impl ReadModel {
         let count = parameters.len();
         let values = (0..due.len()).map(|index| {
             let values = texts[index * count..][..count].iter().map(Option::as_deref);
-            values.collect::<smallvec::SmallVec<[_; 8]>>()
+            values.collect::<smallvec::SmallVec<_, 8>>()
         });
         for (due, result) in due.iter().zip(self.apply.run_each(values).await) {
             // The first error causes all later ones.

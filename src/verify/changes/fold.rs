@@ -20,7 +20,7 @@ struct Key {
     is_old: bool,
     /// Its kind, and the cells of each of its encodings. A snapshot would publish the first.
     row: Option<(Kind, Vec<u32>)>,
-    logs: SmallVec<[Log; 1]>,
+    logs: SmallVec<Log, 1>,
     /// `Some` if it has records from during the comparison: for each column that all of them may omit, the cell
     /// that they have in its place.
     later: Option<Vec<Option<u32>>>,
@@ -47,7 +47,7 @@ pub(super) struct Finding {
     /// The stale or incomplete ones.
     pub(super) columns: Vec<usize>,
     /// Of the last record in each of its logs.
-    pub(super) positions: SmallVec<[(i32, i64); 1]>,
+    pub(super) positions: SmallVec<(i32, i64), 1>,
 }
 
 impl Fold {
