@@ -1,6 +1,7 @@
 //! ExtractNewRecordState: the row of a change event in place of its envelope.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
 use super::cache::SchemaCache;
@@ -256,11 +257,14 @@ fn drop_fields(
             return Err(RowProblem::new(reason));
         }
     };
-    let is_listed = |name: &str| {
-        names
-            .iter()
-            .any(|listed| matches!(listed, Value::String(listed) if listed == name))
-    };
+    // The list and the fields can both come from an expanded payload, and so have any length.
+    let listed: HashSet<&str> = names
+        .iter()
+        .filter_map(|name| match name {
+            Value::String(name) => Some(&**name),
+            _ => None,
+        })
+        .collect();
     let mut drop_from = |part: &mut Part<'_>, droppable: Option<usize>| {
         if part.value == Value::Null {
             return Ok(());
@@ -269,7 +273,7 @@ fn drop_fields(
         let fields = members.schema.fields();
         let kept = (0..fields.len()).filter(|&at| {
             droppable.is_some_and(|droppable| at >= droppable)
-                || !is_listed(&fields[at].name)
+                || !listed.contains(&*fields[at].name)
                 || (options.only_optional && !fields[at].schema.optional)
         });
         let kept: Vec<usize> = kept.collect();
