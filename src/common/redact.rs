@@ -10,8 +10,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use aho_corasick::{AhoCorasick, Input, MatchKind};
 use parking_lot::RwLock;
 use serde_json::{Deserializer, Value};
 
@@ -26,6 +27,11 @@ const MIN_LENGTH: usize = 3;
 const DISTINCTIVE_LENGTH: usize = 12;
 /// The shortest prefix that counts as a truncated value.
 const MIN_PREFIX: usize = 16;
+
+// The beginnings of the texts in which nothing is replaced.
+const MODULE_PATH: &str = "walpost::";
+const CODE_FIELD: &str = "code=\"";
+const PLACEHOLDER: &str = "${";
 
 /// Bounds the memory that one value takes.
 const MAX_WORDS: usize = 100_000;
@@ -50,6 +56,8 @@ pub(crate) struct Redactor {
     secrets: BTreeMap<Vec<u8>, Replacement>,
     /// Never hidden once registered, whichever connector has a secret that contains them.
     names: BTreeSet<Vec<u8>>,
+    /// Built for the first message after a secret was added. See [`Redactor::next_candidate`].
+    search: OnceLock<Option<AhoCorasick>>,
 }
 
 struct Replacement {
@@ -63,6 +71,7 @@ impl Redactor {
         Self {
             secrets: BTreeMap::new(),
             names: BTreeSet::new(),
+            search: OnceLock::new(),
         }
     }
 
@@ -114,6 +123,7 @@ impl Redactor {
             if !self.names.contains(&text) {
                 replacement.only_quoted &= self.secrets.get(&text).is_none_or(|it| it.only_quoted);
                 self.secrets.insert(text, replacement);
+                self.search.take();
             }
         }
     }
@@ -126,6 +136,7 @@ impl Redactor {
                 only_quoted,
             });
             replacement.only_quoted &= only_quoted;
+            self.search.take();
         }
     }
 
@@ -138,7 +149,8 @@ impl Redactor {
         let mut redacted = String::new();
         let mut copied = 0;
         let mut at = 0;
-        while let Some(next) = text[at..].chars().next() {
+        while let Some(candidate) = self.next_candidate(&lower, at) {
+            at = candidate;
             let rest = &text[at..];
             if let Some(length) = module_path_length(rest).or_else(|| code_field_length(rest)) {
                 at += length;
@@ -151,13 +163,42 @@ impl Redactor {
                     copied = at;
                 }
                 // A message may pass through here twice.
-                None => at += placeholder_length(&text[at..]).unwrap_or(next.len_utf8()),
+                None => at = text.ceil_char_boundary(at + placeholder_length(rest).unwrap_or(1)),
             }
         }
         match copied {
             0 => Cow::Borrowed(text),
             _ => Cow::Owned(redacted + &text[copied..]),
         }
+    }
+
+    /// The first position at or after `from` where a secret or a kept text may begin. Every skipped or
+    /// dead-lettered event is logged, and a lookup at each character would cost far more than publishing it.
+    fn next_candidate(&self, lower: &str, from: usize) -> Option<usize> {
+        match self.search.get_or_init(|| self.build_search()) {
+            Some(search) => {
+                let found = search.find(Input::new(lower).range(from..))?;
+                Some(found.start())
+            }
+            // The automaton would be too large. Trying every position is slower, and hides the same.
+            None => (from < lower.len()).then_some(from),
+        }
+    }
+
+    /// The automaton has only the first bytes of each secret, because a message may truncate it. That also keeps
+    /// it small and quick to build.
+    fn build_search(&self) -> Option<AhoCorasick> {
+        let mut beginnings: Vec<&[u8]> = self
+            .secrets
+            .keys()
+            .map(|secret| &secret[..MIN_LENGTH])
+            .collect();
+        beginnings.dedup();
+        beginnings.extend([MODULE_PATH, CODE_FIELD, PLACEHOLDER].map(str::as_bytes));
+        AhoCorasick::builder()
+            .match_kind(MatchKind::LeftmostFirst)
+            .build(beginnings)
+            .ok()
     }
 
     fn longest_match(&self, text: &[u8], at: usize) -> Option<(usize, &str)> {
@@ -204,21 +245,21 @@ pub(crate) fn is_ordinary(word: &str) -> bool {
 
 /// The target of a log line, whose parts are common words.
 fn module_path_length(text: &str) -> Option<usize> {
-    let rest = text.strip_prefix("walpost::")?;
+    let rest = text.strip_prefix(MODULE_PATH)?;
     let after = rest.trim_start_matches(|c: char| c.is_ascii_lowercase() || "_:".contains(c));
     Some(text.len() - after.len())
 }
 
 /// The code of a log line in the text format, on which alerts depend.
 fn code_field_length(text: &str) -> Option<usize> {
-    let (name, after) = text.strip_prefix("code=\"")?.split_once('"')?;
+    let (name, after) = text.strip_prefix(CODE_FIELD)?.split_once('"')?;
     LogCode::NAMES
         .contains(&name)
         .then_some(text.len() - after.len())
 }
 
 fn placeholder_length(text: &str) -> Option<usize> {
-    let (inner, _) = text.strip_prefix("${")?.split_once('}')?;
+    let (inner, _) = text.strip_prefix(PLACEHOLDER)?.split_once('}')?;
     (inner.contains(':') && !inner.contains(char::is_whitespace)).then_some(inner.len() + 3)
 }
 
@@ -311,6 +352,103 @@ mod tests {
         lines.write_all(line.to_string().as_bytes()).unwrap();
         let written: Value = serde_json::from_slice(&lines.0).unwrap();
         assert_eq!(written["spans"][0]["error"], "read ${env:\"X}");
+    }
+
+    #[test]
+    fn only_the_beginning_of_a_secret_or_a_kept_text_is_looked_up() {
+        let mut redactor = Redactor::new();
+        redactor.hide("Tok3nTok3n", "${env:X}");
+        let text = "error walpost::publish: skipping an event of table tokens";
+        assert_eq!(redactor.next_candidate(text, 0), text.find("walpost"));
+        assert_eq!(redactor.next_candidate(text, 7), text.find("tokens"));
+        assert_eq!(redactor.next_candidate(text, text.len() - 5), None);
+    }
+
+    /// [`Redactor::apply`] without a search: it tries every position.
+    fn reference(redactor: &Redactor, text: &str) -> String {
+        let lower = text.to_ascii_lowercase();
+        let mut redacted = String::new();
+        let mut at = 0;
+        while let Some(next) = text[at..].chars().next() {
+            let rest = &text[at..];
+            let fixed = module_path_length(rest).or_else(|| code_field_length(rest));
+            if fixed.is_none()
+                && let Some((length, placeholder)) = redactor.longest_match(lower.as_bytes(), at)
+            {
+                redacted.push_str(placeholder);
+                at = text.ceil_char_boundary(at + length);
+            } else {
+                let kept = fixed.or_else(|| placeholder_length(rest));
+                let length = kept.unwrap_or(next.len_utf8());
+                redacted.push_str(&rest[..length]);
+                at += length;
+            }
+        }
+        redacted
+    }
+
+    /// Made of few pieces, so that secrets overlap each other and the texts that are kept.
+    fn random_text(random: &mut fastrand::Rng) -> String {
+        const PIECES: &str = "walpost::|wal|alp|post|code=\"|code=\"config_invalid\"|config|${|${env:|}|\
+                              abc|ABCD|bcd|a|é|ñ|😀| | |\"|`|:|-|\\n|\n|0123456789abcdef";
+        let pieces: Vec<&str> = PIECES.split('|').collect();
+        (0..random.usize(1..6))
+            .map(|_| pieces[random.usize(..pieces.len())])
+            .collect()
+    }
+
+    /// Has whole and truncated secrets among other text.
+    fn random_message(random: &mut fastrand::Rng, secrets: &[String]) -> String {
+        let mut message = String::new();
+        for _ in 0..random.usize(1..8) {
+            let secret = &secrets[random.usize(..secrets.len())];
+            let cut = secret.floor_char_boundary(random.usize(..=secret.len()));
+            match random.u8(..4) {
+                0 => message.push_str(secret),
+                1 => message.push_str(&secret.to_ascii_uppercase()),
+                2 => message.push_str(&secret[..cut]),
+                _ => message.push_str(&random_text(random)),
+            }
+        }
+        message
+    }
+
+    #[test]
+    fn the_search_hides_the_same_as_a_lookup_at_every_position() {
+        let mut changed = 0;
+        for seed in 0..100 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut redactor = Redactor::new();
+            let mut secrets = Vec::new();
+            // Messages come between the changes, so that an outdated search would show.
+            for round in 0..5 {
+                let secret = random_text(&mut random);
+                let placeholder = format!("${{env:S{round}}}");
+                secrets.push(secret.clone());
+                match random.u8(..7) {
+                    0 | 1 => redactor.hide(&secret, &placeholder),
+                    2 | 3 => redactor.hide_with_words(&secret, &placeholder),
+                    4 | 5 => {
+                        let mut other = Redactor::new();
+                        other.hide_with_words(&secret, &placeholder);
+                        other.keep_name(&random_text(&mut random));
+                        redactor.merge(other);
+                    }
+                    _ => redactor.reveal(&secrets[0]),
+                }
+                for _ in 0..40 {
+                    let message = random_message(&mut random, &secrets);
+                    let expected = reference(&redactor, &message);
+                    assert_eq!(
+                        redactor.apply(&message),
+                        expected,
+                        "seed {seed}: {message:?}"
+                    );
+                    changed += usize::from(expected != message);
+                }
+            }
+        }
+        assert!(changed > 2000, "only {changed} messages had a secret");
     }
 
     proptest! {
