@@ -4,8 +4,8 @@
 //! Each statement ends with Sync, so that `idle_in_transaction_session_timeout` applies.
 //!
 //! A temporary function applies a whole batch. Events get individual statements in a session's
-//! first transaction, after a slow or failed one, and without the `TEMPORARY` privilege. So do the
-//! events of a sink that keeps the headers and value of waiting events.
+//! first transaction, after a slow or failed one, while poison is expected, and without the `TEMPORARY`
+//! privilege. So do the events of a sink that keeps the headers and value of waiting events.
 //!
 //! COMMIT is sent only after every statement has succeeded.
 
@@ -170,6 +170,12 @@ impl ReadModel {
 
     pub(in crate::sink) fn db(&self) -> &Transactional {
         &self.db
+    }
+
+    /// Gives each event of the next transaction its own statement. An error of the combined statement
+    /// names no event, so the batch would be sent a second time.
+    pub(in crate::sink) fn expect_poison(&self) {
+        self.use_combined.store(false, Ordering::Relaxed);
     }
 
     /// Whether the connection is gone. The task's runtime does not run between transactions, so this gives

@@ -100,9 +100,11 @@ impl Task {
         assignment.group.sabotage_commit_early();
         // A batch with a blocked key is rolled back, and the next one is likely to have that key too.
         let is_retrying = std::mem::take(&mut self.meets_blocks) || self.backoff.attempts() > 0;
+        let count = batches.iter().map(|batch| batch.records.len()).sum();
+        let may_share = !is_retrying && self.rollback_budget.allows(count);
         let (mut together, mut separately): (Vec<_>, Vec<_>) =
             batches.into_iter().partition(|batch| {
-                !is_retrying
+                may_share
                     && batch.blocked.is_none()
                     && batch
                         .records
@@ -155,6 +157,7 @@ impl Task {
             }
             Err(rejection) => return Err(rejection.failure),
         }
+        self.rollback_budget.record_applied(records.len());
         let sink = &self.context.sink;
         let fitting = TRANSACTION_TIME.as_micros() * records.len() as u128
             / began.elapsed().as_micros().max(1);
@@ -174,7 +177,7 @@ impl Task {
         assignment: &mut Assignment<'_>,
         batch: &mut PartitionBatch<'_>,
     ) -> Result<(), Failure> {
-        let mut bisector = BatchBisector::new(small_batch_size(&self.context.sink));
+        let mut bisector = BatchBisector::default();
         if batch.blocked.is_some() {
             bisector.record_rejected(1, Some(batch.offset_after(1) - 1));
         }
@@ -182,7 +185,8 @@ impl Task {
         while !batch.records.is_empty() && !self.is_stopping() {
             self.report(assignment);
             let count = if removed.events.is_empty() {
-                bisector.next_batch_size(batch.records.iter().map(|it| it.message.offset()))
+                let offsets = batch.records.iter().map(|record| record.message.offset());
+                bisector.next_batch_size(offsets.take(self.rollback_budget.batch_size()))
             } else {
                 // Later records must find the blocks of the removed events.
                 1
@@ -211,6 +215,7 @@ impl Task {
                             blocked.barrier.record_progress();
                         }
                         bisector.record_applied(count);
+                        self.rollback_budget.record_applied(count);
                         removed = RemovedEvents::default();
                         continue;
                     }
@@ -227,6 +232,8 @@ impl Task {
             if self.waits_for_parent(batch, &rejection.failure)? {
                 break;
             }
+            // A wait for a parent leaves the budget alone: without shared transactions, more children would wait.
+            self.rollback_budget.record_poison();
             self.reject_first(assignment, batch, *rejection, &mut removed, began)?;
         }
         Ok(())
@@ -285,7 +292,11 @@ impl Task {
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let began = SystemTime::now();
         self.warn_of_mismatches(&events);
-        let applied = self.read_model()?.apply(changes, &events, removed).await?;
+        let read_model = self.read_model()?;
+        if self.rollback_budget.is_reduced() {
+            read_model.expect_poison();
+        }
+        let applied = read_model.apply(changes, &events, removed).await?;
         self.record_metrics(&events, records, &applied);
         self.emit_spans(records, began, None);
         Ok(())

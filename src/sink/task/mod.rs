@@ -21,6 +21,7 @@ use tokio::runtime::Runtime;
 use tracing::{debug, info};
 
 use super::Context;
+use super::apply::bisector::RollbackBudget;
 use super::apply::leftovers;
 use super::apply::read_model::{Fenced, ReadModel};
 use super::apply::row_security;
@@ -87,6 +88,8 @@ pub(super) struct Task {
     schema_error_since: Option<Instant>,
     /// The maximum number of records in the next batch.
     batch_limit: usize,
+    /// Shared by all partitions and batches, since the cause of poison usually is too.
+    rollback_budget: RollbackBudget,
     /// The last batch had a record of a blocked key.
     meets_blocks: bool,
     /// By topic. They outlast a rebalance, which a growth always causes.
@@ -114,6 +117,7 @@ impl Task {
             backoff: Backoff::new(context.sink.errors.clone()),
             tracer: Tracer::new(Operation::Process, context.sink.group()),
             batch_limit: batches::small_batch_size(&context.sink),
+            rollback_budget: RollbackBudget::new(batches::small_batch_size(&context.sink)),
             context,
             number,
             progress,

@@ -108,6 +108,57 @@ fn refused_events_become_dead_letters_and_the_others_take_effect() {
     walpost.stop();
 }
 
+/// A sequence outlasts a rollback, so it counts every time that an event reaches the inbox.
+#[test]
+fn poison_events_send_the_rest_of_their_batch_a_bounded_number_of_times() {
+    const ACCEPTED: &str = "select last_value from accepted";
+    const BLOCKS: &str = "select count(*) from inbox where consumer ~ '^__walpost.blocks'";
+    const OVERTAKING: &str = "select count(*) from
+        (select version < lag(version) over (order by place) as is_late from effect) pairs where is_late";
+    let mut scene = scene("bounded");
+    scene.sql(RULES);
+    scene.sql(
+        "create sequence accepted;
+         create function count_row() returns trigger language plpgsql as
+             $$ begin perform nextval('accepted'); return new; end $$;
+         create trigger count_row before insert on inbox for each row
+             when (new.consumer !~ '^__walpost') execute function count_row();",
+    );
+    let writer = Writer::new(&scene, 1);
+    let send = |n: i64, key: &str, status: &str| {
+        let value = format!(r#"{{"status": "{status}", "n": {n}}}"#);
+        writer.send(&format!("E{n}"), key, 0, &value);
+    };
+    // Of each hundred events, one is poison, and one waits behind it.
+    for n in 0..5000 {
+        match n % 100 {
+            0 => send(n, &format!("P{}", n / 100), "LOST"),
+            10 => send(n, &format!("P{}", n / 100), "OK"),
+            _ => send(n, &format!("L{}", n % 10), "OK"),
+        }
+    }
+    writer.flush();
+    let connector = tolerant(sink(&scene, STRICT), &scene);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("dead-letter topic");
+    expect_effects(&mut scene, 4900);
+    assert_eq!(scene.number(BLOCKS), Some(100));
+    assert_eq!(scene.number(OVERTAKING), Some(0));
+    let mixed = scene.number(ACCEPTED).unwrap();
+    assert!((5000..=3 * 5000).contains(&mixed), "{mixed}");
+
+    for n in 5000..5300 {
+        send(n, &format!("P{n}"), "LOST");
+    }
+    writer.flush();
+    wait::until("all are dead letters", wait::SOON, || {
+        scene.number(BLOCKS) == Some(400)
+    });
+    let only_poison = scene.number(ACCEPTED).unwrap() - mixed;
+    assert!((300..=5 * 300).contains(&only_poison), "{only_poison}");
+    assert_eq!(scene.number(INBOX_EVENTS), Some(4900));
+    walpost.stop();
+}
+
 /// An error that nobody's event is to blame for is never a dead letter.
 #[test]
 fn what_passes_by_itself_is_tried_again_in_place() {
