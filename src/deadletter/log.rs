@@ -1,6 +1,7 @@
 //! The two topics: created, read from end to end, and followed.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::time::Duration;
 
 use rdkafka::Message as _;
@@ -17,8 +18,8 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::kafka::{
-    Creation, EndOffsets, Follower, IfMissing, Inspector, RequestError, Role, Settings, Tailer,
-    TopicReader, TopicSpec, describe, read_topic,
+    Creation, EndOffsets, Follower, IfMissing, Inspector, ReadEnd, RequestError, Role, Settings,
+    StateReader, Tailer, TopicReader, TopicSpec, describe, read_topic,
 };
 
 /// How long a topic just created may take to appear.
@@ -303,6 +304,32 @@ impl Log {
                 Failure::internal(format!("read {LETTERS} {:?}", self.topics.topic))
                     .caused_by(error)
             })?
+    }
+
+    /// Passes the records in a span of offsets of each partition to `take`, and returns the results that
+    /// are not `None`. It does not read the audit topic.
+    pub(crate) async fn read_spans<T: Send + 'static>(
+        &self,
+        spans: BTreeMap<i32, Range<i64>>,
+        take: impl Fn(&BorrowedMessage<'_>) -> Option<T> + Send + 'static,
+    ) -> Result<Vec<T>, Failure> {
+        let log = self.clone();
+        let reading = tokio::task::spawn_blocking(move || -> Result<Vec<T>, Failure> {
+            let mut reader = StateReader::open(
+                ReadEnd::HighWatermark,
+                &log.properties,
+                GROUP,
+                (LETTERS, &log.topics.topic),
+                IfMissing::Empty,
+            )?;
+            reader.limit_to(&spans);
+            let mut taken = Vec::new();
+            reader.read_rest(&mut |record| taken.extend(take(record)))?;
+            Ok(taken)
+        });
+        reading
+            .await
+            .map_err(|error| Failure::internal(format!("read {LETTERS}")).caused_by(error))?
     }
 
     /// The audit first: what is said of a letter while the letters are read is news for the

@@ -8,7 +8,7 @@ use rdkafka::message::OwnedMessage;
 use super::apply::inbox;
 use super::consume::event::Decoder;
 use super::consume::resent;
-use super::dlq::{SinkLetter, letters};
+use super::dlq::{SinkLetter, visit_letters};
 use super::position::history::IdSuffix;
 use super::position::offsets::{PartitionLag, partition_lags};
 use crate::common::error::{Class, Failure};
@@ -140,16 +140,15 @@ async fn read_letters(sink: &SinkConnector, ids: HashSet<String>) -> Result<Lett
         return Ok(by_id);
     };
     let log = Log::new(&sink.name, topics, &sink.producer);
-    let is_wanted = move |found: &FoundLetter<SinkLetter>| {
-        found
-            .letter
-            .get("event.id")
-            .is_some_and(|id| ids.contains(id))
-    };
-    for found in letters(sink, &log, is_wanted).await? {
-        let id = found.letter.get("event.id").unwrap_or_default();
-        by_id.entry(id.to_owned()).or_default().push(found);
-    }
+    visit_letters(sink, &log, |found| {
+        if let Some(id) = found.letter.get("event.id")
+            && ids.contains(id)
+        {
+            by_id.entry(id.to_owned()).or_default().push(found);
+        }
+        Ok(())
+    })
+    .await?;
     Ok(by_id)
 }
 

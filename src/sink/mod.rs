@@ -49,7 +49,7 @@ use consume::offset_client::SharedOffsetClient;
 use credentials::SinkCredentials;
 pub(crate) use dlq::{
     LostReplays, REPLAY_CAVEAT, Replayed, Selector, SinkLetter, decode as decode_letter, discard,
-    letters, order_warning, replay, replay_may_reorder,
+    order_warning, replay, replay_may_reorder, visit_letters,
 };
 pub(crate) use locate::{SinkState, locate};
 use monitor::lag_monitor::LagMonitor;

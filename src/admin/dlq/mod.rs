@@ -22,6 +22,7 @@ use crate::common::record::wall_clock_ms;
 use crate::config::{Config, Connector, DeadLetters, SinkConnector};
 use crate::deadletter::{LetterId, Log};
 use crate::mark::mark_published;
+use crate::sink::visit_letters;
 use replay::Replay;
 use source::Source;
 
@@ -89,9 +90,13 @@ impl<'c> Queue<'c> {
         mut visit: impl FnMut(Entry<'_>) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
         if let Owner::Sink(sink, _) = self.owner {
-            for found in sink::find(sink, &self.log, filter, all).await? {
-                visit(Entry::Sink(&found))?;
-            }
+            visit_letters(sink, &self.log, |found| {
+                if (all || found.settled.is_none()) && filter.takes(Entry::Sink(&found)) {
+                    visit(Entry::Sink(&found))?;
+                }
+                Ok(())
+            })
+            .await?;
             return Ok(0);
         }
         let reading = source::each(&self.log, async |found| {
@@ -174,9 +179,7 @@ impl<'c> Queue<'c> {
         self.check_turn(filter, false).await?;
         Ok(Settled::Discarded(match self.owner {
             Owner::Source(source) => source::discard(source, &self.log, filter, by).await?,
-            Owner::Sink(sink, topics) => {
-                sink::discard((sink, topics), &self.log, filter, by).await?
-            }
+            Owner::Sink(sink, topics) => sink::discard(sink, topics, filter, by).await?,
         }))
     }
 }

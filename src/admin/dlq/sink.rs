@@ -1,28 +1,13 @@
 //! The dead-letter queue of a sink.
 
-use std::sync::Arc;
-
 use super::{Entry, Selection, Settled, all_blocked, letters, none};
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::{DeadLetters, SinkConnector};
-use crate::deadletter::{FoundLetter, Log};
+use crate::deadletter::FoundLetter;
 use crate::sink::{self, Replayed, Selector, SinkLetter};
 
-pub(super) type Found = FoundLetter<SinkLetter>;
-
-/// The matching records; with `all`, also replayed and discarded ones.
-pub(super) async fn find(
-    sink: &SinkConnector,
-    log: &Log,
-    filter: &Selection,
-    all: bool,
-) -> Result<Vec<Found>, Failure> {
-    let filter = filter.clone();
-    let wanted =
-        move |found: &Found| (all || found.settled.is_none()) && filter.takes(Entry::Sink(found));
-    sink::letters(sink, log, wanted).await
-}
+type Found = FoundLetter<SinkLetter>;
 
 /// Applies the matching pending records.
 pub(super) async fn replay(
@@ -32,8 +17,7 @@ pub(super) async fn replay(
     by: &str,
 ) -> Result<Settled, Failure> {
     let catches_up = matches!(filter, Selection::Matching(_));
-    let filter = filter.clone();
-    let selected: Selector = Arc::new(move |found: &Found| filter.takes(Entry::Sink(found)));
+    let selected: Selector<'_> = &|found: &Found| filter.takes(Entry::Sink(found));
     let by = (by, wall_clock_ms());
     let Replayed {
         count,
@@ -76,15 +60,14 @@ pub(super) async fn replay(
 
 /// Discards the matching pending records, and returns their number.
 pub(super) async fn discard(
-    (sink, topics): (&SinkConnector, &DeadLetters),
-    log: &Log,
+    sink: &SinkConnector,
+    topics: &DeadLetters,
     filter: &Selection,
     by: &str,
 ) -> Result<usize, Failure> {
-    let found = find(sink, log, filter, false).await?;
+    let selected: Selector<'_> = &|found: &Found| filter.takes(Entry::Sink(found));
     // Also without a match, this releases the keys whose records are lost.
-    sink::discard(sink, topics, &found, (by, wall_clock_ms())).await?;
-    match found.len() {
+    match sink::discard(sink, topics, selected, (by, wall_clock_ms())).await? {
         0 => Err(none()),
         count => Ok(count),
     }

@@ -1,7 +1,7 @@
 //! Reads one topic that holds state, such as offsets or dead letters: all of it, or back from its end.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use rdkafka::Offset;
@@ -133,6 +133,17 @@ impl StateReader {
         let mut others = self.starts.clone();
         others.remove(&self.topic_partition_of(key));
         self.ends.extend(others);
+    }
+
+    /// Treats all records as read that are outside the span of offsets that their partition has in `spans`.
+    pub(crate) fn limit_to(&mut self, spans: &BTreeMap<i32, Range<i64>>) {
+        for (partition, start) in &mut self.starts {
+            let span = spans.get(&partition.1).cloned().unwrap_or_default();
+            *start = span.start.max(*start);
+            if let Some(end) = self.ends.get_mut(partition) {
+                *end = span.end.min(*end);
+            }
+        }
     }
 
     /// Reads the partition of `key` from its end in growing windows, until a window has a match.

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::{Found, blocks, read_letters};
+use super::{blocks, visit_letters};
 use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
@@ -44,11 +44,17 @@ async fn settled_letters(
     topics: &DeadLetters,
 ) -> Result<HashSet<LetterId>, Failure> {
     let log = Log::new(&sink.name, topics, &sink.producer);
-    let all = read_letters(sink, &log, |_: &Found| true, |_: &Found| false).await?;
-    let mut settled: HashSet<LetterId> = all.iter().map(|found| found.id).collect();
-    for pending in all.iter().filter(|found| found.settled.is_none()) {
-        settled.remove(&pending.id);
-    }
+    let mut settled = HashSet::new();
+    let mut pending = HashSet::new();
+    visit_letters(sink, &log, |found| {
+        match found.settled {
+            Some(_) => settled.insert(found.id),
+            None => pending.insert(found.id),
+        };
+        Ok(())
+    })
+    .await?;
+    settled.retain(|id| !pending.contains(id));
     Ok(settled)
 }
 

@@ -8,6 +8,7 @@
 
 pub(super) mod blocks;
 pub(super) mod leftover_blocks;
+mod outline;
 mod overtaken;
 mod pending;
 mod replay;
@@ -15,10 +16,10 @@ pub(super) mod writer;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::apply::inbox;
@@ -31,7 +32,7 @@ use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Audit, FoundLetter, Ledger, LetterId, Log, Unlike};
 use crate::kafka::Offsets;
 use crate::postgres::Transactional;
-use blocks::Aggregate;
+use blocks::{Aggregate, LetterPosition};
 pub(super) use overtaken::database_time_us;
 pub(crate) use overtaken::{REPLAY_CAVEAT, order_warning, replay_may_reorder};
 pub(super) use pending::reconcile_blocks;
@@ -40,6 +41,8 @@ use writer::{DlqWriter, Origin, is_error_header};
 
 /// Records per transaction and per wait for Kafka. After a crash the inbox discards those applied already.
 const BATCH_RECORDS: usize = 200;
+/// How many records wait between the thread that reads the topic and their visitor. Each may be large.
+const READ_AHEAD: usize = 8;
 /// How often a running process looks for replayed events in the inbox.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -53,8 +56,8 @@ pub(crate) struct SinkLetter {
 
 type Found = FoundLetter<SinkLetter>;
 
-/// Chooses the records that a command is about, without looking at their payloads.
-pub(crate) type Selector = Arc<dyn Fn(&FoundLetter<SinkLetter>) -> bool + Send + Sync>;
+/// Chooses the records that a command is about, whether or not they are settled.
+pub(crate) type Selector<'s> = &'s dyn Fn(&FoundLetter<SinkLetter>) -> bool;
 
 /// Who replays or discards records, and when, in milliseconds since the Unix epoch.
 pub(crate) type ActorAndTime<'b> = (&'b str, i64);
@@ -134,27 +137,24 @@ impl SinkLetter {
     }
 }
 
-/// Reads the sink's dead-letter records that `wanted` accepts, in topic order. A replayed record is
-/// pending again if the database has lost its event.
-pub(crate) async fn letters(
-    sink: &SinkConnector,
-    log: &Log,
-    wanted: impl Fn(&FoundLetter<SinkLetter>) -> bool + Clone + Send + 'static,
-) -> Result<Vec<FoundLetter<SinkLetter>>, Failure> {
-    read_letters(sink, log, wanted, |_| true).await
+fn position(found: &Found) -> LetterPosition {
+    LetterPosition {
+        offset: found.offset,
+        partition: found.partition,
+    }
 }
 
-/// As [`letters`], but drops the payloads that are not needed.
-async fn read_letters(
+/// Passes the sink's dead-letter records to `visit` in topic order, and keeps none. A replayed record is
+/// pending again if the database has lost its event.
+pub(crate) async fn visit_letters(
     sink: &SinkConnector,
     log: &Log,
-    wanted: impl Fn(&Found) -> bool + Clone + Send + 'static,
-    needs_payload: impl Fn(&Found) -> bool + Send + 'static,
-) -> Result<Vec<Found>, Failure> {
+    mut visit: impl FnMut(FoundLetter<SinkLetter>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     // The first replay counts: a later one may have found that inbox row, which cleanup deletes by its age.
     let replays = log.audits(Action::Replayed).await?.into_iter().rev();
     let replays = replays.filter_map(|audit| Some((audit.event_id?, audit.time_ms)));
-    let mut lost = lost_replays(sink, &replays.collect())
+    let lost = lost_replays(sink, &replays.collect())
         .await
         .unwrap_or_else(|failure| {
             warn!(
@@ -163,35 +163,56 @@ async fn read_letters(
             );
             HashSet::new()
         });
-    let (sender, found) = std::sync::mpsc::channel();
-    let connector = sink.name.clone();
-    let is_wanted = wanted.clone();
-    let lost_ids = lost.clone();
-    let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
-    let take = move |mut found: Found| {
-        let is_lost = lost_ids.contains(found.letter.event_id());
-        if is_lost || is_wanted(&found) {
-            if !is_lost && !needs_payload(&found) {
-                found.letter.record = found.letter.record.set_payload(None);
-            }
-            // The receiver outlives the read, so sending cannot fail.
-            drop(sender.send(found));
-        }
-    };
-    log.read_as(decode, take).await?;
-    let mut letters: Vec<_> = found.into_iter().collect();
-    // If the event was rejected again after its replay, only that later record counts.
-    for found in letters.iter_mut().rev() {
-        if found
-            .letter
-            .get("event.id")
-            .is_some_and(|id| lost.remove(id))
+    if lost.is_empty() {
+        return scan(sink, log, visit).await;
+    }
+    // If the event was rejected again after its replay, only that later record counts. A first scan finds it.
+    let mut latest: HashMap<String, LetterPosition> = HashMap::new();
+    let mut ends: HashMap<i32, i64> = HashMap::new();
+    scan(sink, log, |found| {
+        ends.insert(found.partition, found.offset + 1);
+        if let Some(id) = found.letter.get("event.id")
+            && lost.contains(id)
         {
+            latest.insert(id.to_owned(), position(&found));
+        }
+        Ok(())
+    })
+    .await?;
+    let reopened: HashSet<LetterPosition> = latest.into_values().collect();
+    scan(sink, log, |mut found| {
+        // A record that is newer than the first scan could be such a later one.
+        if found.offset >= ends.get(&found.partition).copied().unwrap_or_default() {
+            return Ok(());
+        }
+        if reopened.contains(&position(&found)) {
             found.settled.take_if(|action| *action == Action::Replayed);
         }
-    }
-    letters.retain(wanted);
-    Ok(letters)
+        visit(found)
+    })
+    .await
+}
+
+/// Passes each record to `visit`, in the state that the audit topic gives it.
+async fn scan(
+    sink: &SinkConnector,
+    log: &Log,
+    mut visit: impl FnMut(Found) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (sender, mut receiver) = mpsc::channel::<Found>(READ_AHEAD);
+    let connector = sink.name.clone();
+    let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
+    // The receiver is gone only after a failure or a cancellation.
+    let reading = log.read_as(decode, move |found| drop(sender.blocking_send(found)));
+    let visiting = async move {
+        while let Some(found) = receiver.recv().await {
+            visit(found)?;
+        }
+        Ok::<(), Failure>(())
+    };
+    let (read, visited) = tokio::join!(reading, visiting);
+    visited?;
+    read.map(drop)
 }
 
 /// Counts the replayed records that are pending again, such as after a restore of the database.
@@ -233,14 +254,19 @@ impl LostReplays {
         if events.is_empty() {
             self.count = 0;
         } else if is_stale || events != self.events {
-            let lost = events.clone();
-            let is_lost = move |found: &FoundLetter<SinkLetter>| {
-                let event = found.letter.get("event.id");
-                found.settled.is_none() && event.is_some_and(|id| lost.contains(id))
-            };
-            let mut found = letters(sink, log, is_lost).await?;
-            found.retain(|one| !ledger.is_pending(one.id, one.partition, one.offset));
-            self.count = found.len();
+            let mut count = 0;
+            visit_letters(sink, log, |found| {
+                if found.settled.is_none()
+                    && let Some(id) = found.letter.get("event.id")
+                    && events.contains(id)
+                    && !ledger.is_pending(found.id, found.partition, found.offset)
+                {
+                    count += 1;
+                }
+                Ok(())
+            })
+            .await?;
+            self.count = count;
             self.offsets = offsets.clone();
         }
         self.events = events;
@@ -294,48 +320,59 @@ pub(crate) fn decode(
     Ok((id, SinkLetter { record, errors }))
 }
 
-/// Marks dead-letter records as discarded by writing audit records, and then releases their blocks. After
-/// a crash in between, the sink's next start or the next replay or discard releases them.
+/// Marks the `selected` pending records as discarded by writing audit records, and then releases their blocks.
+/// After a crash in between, the sink's next start or the next replay or discard releases them. Returns the
+/// number of records.
 pub(crate) async fn discard(
     sink: &SinkConnector,
     topics: &DeadLetters,
-    letters: &[FoundLetter<SinkLetter>],
+    selected: Selector<'_>,
     by: ActorAndTime<'_>,
-) -> Result<(), Failure> {
+) -> Result<usize, Failure> {
+    let log = Log::new(&sink.name, topics, &sink.producer);
+    let mut audits = Vec::new();
+    visit_letters(sink, &log, |found| {
+        if found.settled.is_none() && selected(&found) {
+            audits.push(audit(sink, found.id, &found.letter, Action::Discarded, by));
+        }
+        Ok(())
+    })
+    .await?;
+    let count = audits.len();
     let db = if topics.by_aggregate {
         Some(Transactional::connect(&sink.database, "dlq").await?)
     } else {
         None
     };
-    if !letters.is_empty() {
+    if count > 0 {
         let writer = DlqWriter::open(sink, topics).await?;
-        for chunk in letters.chunks(BATCH_RECORDS) {
-            let audits = chunk
-                .iter()
-                .map(|found| audit(sink, found, Action::Discarded, by));
-            writer.write_audits(&audits.collect::<Vec<_>>()).await?;
+        for chunk in audits.chunks(BATCH_RECORDS) {
+            writer.write_audits(chunk).await?;
         }
     }
-    match db {
-        Some(db) => reconcile_blocks(&db, sink, topics).await,
-        None => Ok(()),
+    // The rest reads all blocks, and needs the memory.
+    drop(audits);
+    if let Some(db) = db {
+        reconcile_blocks(&db, sink, topics).await?;
     }
+    Ok(count)
 }
 
 fn audit(
     sink: &SinkConnector,
-    found: &FoundLetter<SinkLetter>,
+    id: LetterId,
+    letter: &SinkLetter,
     action: Action,
     by: ActorAndTime<'_>,
 ) -> Audit {
     Audit {
         connector: sink.name.clone(),
         action,
-        letter: Some(found.id),
-        event_id: found.letter.get("event.id").map(str::to_owned),
+        letter: Some(id),
+        event_id: letter.get("event.id").map(str::to_owned),
         table: None,
         lsn: None,
-        aggregate: found.letter.record.key().map(<[u8]>::to_vec),
+        aggregate: letter.record.key().map(<[u8]>::to_vec),
         outcome: None,
         by: by.0.to_owned(),
         time_ms: by.1,

@@ -7,8 +7,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::Found;
-use super::pending::{PendingLetter, position};
+use super::outline::LetterOutline;
+use super::pending::PendingLetter;
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, number, sqlstate};
@@ -115,11 +115,11 @@ pub(super) struct AppliedEvents {
 }
 
 impl AppliedEvents {
-    pub(super) fn after(replayed: &[Found]) -> Self {
-        let entries = replayed.iter().rev().map(|found| {
-            let id = found.letter.event_id().to_owned();
-            (id, (found.letter.key_hash(), position(found)))
-        });
+    pub(super) fn after(replayed: Vec<LetterOutline>) -> Self {
+        let entries = replayed
+            .into_iter()
+            .rev()
+            .map(|outline| (outline.event_id, (outline.key_hash, outline.position)));
         Self {
             events: Vec::new(),
             replayed_before: entries.collect(),

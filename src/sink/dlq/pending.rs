@@ -8,16 +8,17 @@
 //! warns with the event's id.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Found, Selector, read_letters};
+use super::outline::LetterOutline;
+use super::{Selector, visit_letters};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::{DeadLetters, SinkConnector};
+use crate::config::{DeadLetters, SinkConnector, Versions};
 use crate::deadletter::{Action, LetterId, Log};
 use crate::postgres::Transactional;
 use crate::sink::apply::inbox;
+use crate::sink::consume::event::Decoder;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::dlq::blocks::{self, Aggregate, Block, LetterPosition};
 use crate::sink::position::store::StoredOffsets;
@@ -28,9 +29,9 @@ const CONFIRM_MISSING_AFTER: Duration = Duration::from_secs(5);
 /// Per statement, so that none outlasts the timeout of an idle transaction.
 const CHUNK: usize = 2000;
 
-/// One pending dead-letter record. It has its payload only if it was selected.
+/// One pending dead-letter record.
 pub(super) struct PendingLetter {
-    pub(super) found: Found,
+    pub(super) outline: LetterOutline,
     pub(super) aggregate: Option<Aggregate>,
     /// Only one copy of an event has it.
     pub(super) block: Option<Block>,
@@ -45,8 +46,7 @@ pub(super) struct PendingLetter {
 /// What a sink's dead-letter topic holds.
 pub(super) struct Letters {
     pub(super) pending: Vec<PendingLetter>,
-    /// Without their payloads.
-    pub(super) replayed: Vec<Found>,
+    pub(super) replayed: Vec<LetterOutline>,
 }
 
 /// Makes the blocks agree with the dead-letter topic.
@@ -65,7 +65,7 @@ impl Letters {
         db: &Transactional,
         sink: &SinkConnector,
         topics: &DeadLetters,
-        selected: Option<Selector>,
+        selected: Option<Selector<'_>>,
     ) -> Result<Self, Failure> {
         // In this order: an offset is stored with its block, and a block after its record is written.
         let offsets = StoredOffsets::read(db, sink).await?;
@@ -77,26 +77,34 @@ impl Letters {
         }
         let committed_times: HashMap<LetterId, i64> = all
             .iter()
-            .filter(|found| {
+            .filter(|outline| {
                 blocks
-                    .get(&found.id)
-                    .is_some_and(|it| it.position == position(found))
+                    .get(&outline.id)
+                    .is_some_and(|block| block.position == outline.position)
             })
-            .map(|found| (found.id, found.letter.database_time_us()))
+            .map(|outline| (outline.id, outline.database_time_us))
             .collect();
-        let (pending, mut replayed): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|found| found.settled.is_none());
-        replayed.retain(|found| found.settled == Some(Action::Replayed));
-        let mut pending: Vec<_> = pending
+        let replayed: Vec<LetterOutline> = all
+            .extract_if(.., |outline| outline.settled == Some(Action::Replayed))
+            .collect();
+        all.retain(|outline| outline.settled.is_none());
+        let mut pending: Vec<_> = all
             .into_iter()
-            .map(|found| PendingLetter::new(found, &blocks, &committed_times))
+            .map(|outline| PendingLetter::new(outline, &blocks, &committed_times))
             .collect();
         if topics.by_aggregate {
             add_missing(db, sink, &offsets, &mut blocks, &mut pending).await?;
-            pending.sort_by_key(|letter| letter.position);
+            // `sort_by_key` would allocate room for half of the letters.
+            pending.sort_by_cached_key(|letter| letter.position);
         }
         for letter in &mut pending {
-            letter.block = blocks.remove(&letter.found.id);
+            letter.block = blocks.remove(&letter.outline.id);
+        }
+        if pending
+            .iter()
+            .all(|letter| letter.outline.version.is_some())
+        {
+            pending.sort_by_cached_key(|letter| letter.outline.version);
         }
         Ok(Self { pending, replayed })
     }
@@ -104,31 +112,25 @@ impl Letters {
 
 impl PendingLetter {
     fn new(
-        found: Found,
+        outline: LetterOutline,
         blocks: &HashMap<LetterId, Block>,
         committed_times: &HashMap<LetterId, i64>,
     ) -> Self {
-        let block = blocks.get(&found.id);
-        let time = committed_times.get(&found.id);
+        let block = blocks.get(&outline.id);
+        let time = committed_times.get(&outline.id);
         Self {
-            aggregate: block
-                .map(|block| block.aggregate)
-                .or_else(|| found.letter.key_hash()),
+            aggregate: block.map(|block| block.aggregate).or(outline.key_hash),
             block: None,
-            position: block.map_or_else(|| position(&found), |block| block.position),
-            since_us: time
-                .copied()
-                .unwrap_or_else(|| found.letter.database_time_us()),
+            position: block.map_or(outline.position, |block| block.position),
+            since_us: time.copied().unwrap_or(outline.database_time_us),
             is_ahead: false,
-            found,
+            outline,
         }
     }
-}
 
-pub(super) fn position(found: &Found) -> LetterPosition {
-    LetterPosition {
-        offset: found.offset,
-        partition: found.partition,
+    /// Whether a replay may need the whole record.
+    pub(super) fn may_be_applied(&self) -> bool {
+        self.outline.is_selected && !self.is_ahead
     }
 }
 
@@ -136,23 +138,39 @@ async fn read_topic(
     sink: &SinkConnector,
     topics: &DeadLetters,
     blocks: &HashMap<LetterId, Block>,
-    selected: Option<Selector>,
-) -> Result<Vec<Found>, Failure> {
-    let blocking: Arc<HashSet<LetterId>> = Arc::new(blocks.keys().copied().collect());
-    let may_be_pending =
-        move |found: &Found| found.settled.is_none() || blocking.contains(&found.id);
-    let keeps_all = selected.is_some();
-    let is_needed = may_be_pending.clone();
-    let wanted = move |found: &Found| keeps_all || is_needed(found);
-    let needs_payload =
-        move |found: &Found| may_be_pending(found) && selected.as_ref().is_some_and(|it| it(found));
-    let log = Log::new(&sink.name, topics, &sink.producer);
-    let all = read_letters(sink, &log, wanted.clone(), needs_payload.clone()).await?;
+    selected: Option<Selector<'_>>,
+) -> Result<Vec<LetterOutline>, Failure> {
+    let all = read_outlines(sink, topics, blocks, selected).await?;
     if !all.is_empty() || blocks.is_empty() || !topics.by_aggregate {
         return Ok(all);
     }
     tokio::time::sleep(CONFIRM_MISSING_AFTER).await;
-    read_letters(sink, &log, wanted, needs_payload).await
+    read_outlines(sink, topics, blocks, selected).await
+}
+
+async fn read_outlines(
+    sink: &SinkConnector,
+    topics: &DeadLetters,
+    blocks: &HashMap<LetterId, Block>,
+    selected: Option<Selector<'_>>,
+) -> Result<Vec<LetterOutline>, Failure> {
+    // Only `apply.versions` says that versions are the order of a key's events.
+    let is_by_version = sink.versions != Versions::None && !topics.by_aggregate;
+    let decoder = is_by_version.then(|| Decoder::new(sink));
+    let log = Log::new(&sink.name, topics, &sink.producer);
+    let mut outlines = Vec::new();
+    visit_letters(sink, &log, |found| {
+        if selected.is_some() || found.settled.is_none() || blocks.contains_key(&found.id) {
+            let is_selected = selected.is_some_and(|selects| selects(&found));
+            let version = decoder
+                .as_ref()
+                .and_then(|decoder| decoder.version(&found.letter.record));
+            outlines.push(LetterOutline::new(&found, is_selected, version));
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(outlines)
 }
 
 /// Releases the blocks that have no pending record. If only a restore can explain such a block, its record
@@ -161,7 +179,7 @@ async fn release_settled(
     db: &Transactional,
     sink: &SinkConnector,
     blocks: &mut HashMap<LetterId, Block>,
-    all: &mut [Found],
+    all: &mut [LetterOutline],
 ) -> Result<(), Failure> {
     let with = |settled: Option<Action>| -> HashSet<LetterId> {
         let found = all.iter().filter(|found| found.settled == settled);
@@ -178,7 +196,7 @@ async fn release_settled(
     let mut released = Vec::new();
     for (id, block) in blocks.iter().filter(|(id, _)| !pending.contains(id)) {
         match replayed.get_mut(id) {
-            Some(found) if !received.contains(found.letter.event_id()) => {
+            Some(found) if !received.contains(&found.event_id) => {
                 found.settled = None;
                 continue;
             }
@@ -211,13 +229,13 @@ async fn add_missing(
 ) -> Result<(), Failure> {
     let mut unblocking: Vec<_> = pending
         .iter_mut()
-        .filter(|letter| letter.aggregate.is_some() && !blocks.contains_key(&letter.found.id))
+        .filter(|letter| letter.aggregate.is_some() && !blocks.contains_key(&letter.outline.id))
         .collect();
     if unblocking.is_empty() {
         return Ok(());
     }
-    let received = received(db, sink, unblocking.iter().map(|letter| &letter.found)).await?;
-    unblocking.retain(|letter| !received.contains(letter.found.letter.event_id()));
+    let received = received(db, sink, unblocking.iter().map(|letter| &letter.outline)).await?;
+    unblocking.retain(|letter| !received.contains(&letter.outline.event_id));
     let logs = OffsetClient::new(sink)?
         .run_once(sink, OffsetClient::all_logs)
         .await?;
@@ -227,14 +245,14 @@ async fn add_missing(
         .collect();
     let mut added = Vec::new();
     for letter in unblocking {
-        let id = letter.found.id;
-        let event_id = letter.found.letter.event_id();
+        let id = letter.outline.id;
+        let event_id = letter.outline.event_id.as_str();
         // In a mirror, the sink has met the same event at another offset.
         if let Some(position) = of_events.get(&(letter.aggregate, Block::printable(event_id))) {
             letter.position = *position;
             continue;
         }
-        letter.is_ahead = is_ahead(&letter.found, offsets, &logs)?;
+        letter.is_ahead = is_ahead(&letter.outline, offsets, &logs)?;
         if let Some(aggregate) = letter.aggregate.filter(|_| !letter.is_ahead) {
             added.push(Block::new(aggregate, (id, letter.position), event_id));
         }
@@ -248,36 +266,35 @@ async fn add_missing(
 
 /// Whether the sink will read the event of a dead letter that has no block.
 fn is_ahead(
-    found: &Found,
+    outline: &LetterOutline,
     offsets: &StoredOffsets,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> Result<bool, Failure> {
-    let origin = found.letter.origin();
-    let topic_partition = (origin.topic.to_owned(), origin.partition);
-    let Some(log) = logs.get(&topic_partition) else {
+    let topic_partition = &outline.origin_partition;
+    let Some(log) = logs.get(topic_partition) else {
         return Ok(false);
     };
-    let stored = offsets.get(&topic_partition)?;
+    let stored = offsets.get(topic_partition)?;
     let next = stored.as_ref().map_or(0, |stored| stored.position.next);
     let unread = next.max(log.first)..log.end;
-    if found.letter.get("blocks").is_none() {
-        return Ok(unread.contains(&origin.offset));
+    if !outline.is_blocking {
+        return Ok(unread.contains(&outline.origin_offset));
     }
     // Its block was never committed, or a restore has lost it. A mirror or a truncation may have moved its
     // record, so only the end of the log or a newer record shows that the sink is past it.
-    let history = offsets.history(&topic_partition);
+    let history = offsets.history(topic_partition);
     let last_ms = history.records.last().map(|record| record.time_ms);
-    let is_past = unread.start == unread.end || last_ms > origin.time_ms;
-    Ok(!is_past || log.replaces(stored.as_ref()) || unread.contains(&origin.offset))
+    let is_past = unread.start == unread.end || last_ms > outline.origin_time_ms;
+    Ok(!is_past || log.replaces(stored.as_ref()) || unread.contains(&outline.origin_offset))
 }
 
 /// The event ids of `letters` that the inbox has.
 async fn received(
     db: &Transactional,
     sink: &SinkConnector,
-    letters: impl Iterator<Item = &Found>,
+    letters: impl Iterator<Item = &LetterOutline>,
 ) -> Result<HashSet<String>, Failure> {
-    let ids: Vec<&str> = letters.map(|found| found.letter.event_id()).collect();
+    let ids: Vec<&str> = letters.map(|outline| outline.event_id.as_str()).collect();
     let mut received = HashSet::new();
     for chunk in ids.chunks(CHUNK) {
         let found = inbox::received(db, sink, chunk.iter().copied().collect()).await?;

@@ -8,13 +8,13 @@
 //! that loses exits with code 2.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
+use super::outline::{LetterOutline, read_window, window_len};
 use super::overtaken::{AppliedEvents, predecessor_times};
-use super::pending::{Letters, PendingLetter, position};
-use super::{ActorAndTime, BATCH_RECORDS, Found, Selector, audit};
+use super::pending::{Letters, PendingLetter};
+use super::{ActorAndTime, BATCH_RECORDS, Found, Selector, SinkLetter, audit};
 use crate::common::error::{Class, Failure};
-use crate::config::{DeadLetters, SinkConnector, Versions};
+use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Cause};
 use crate::postgres::is_refusal;
 use crate::sink::apply::leftovers;
@@ -48,12 +48,16 @@ pub(crate) struct Replayed {
 pub(crate) async fn replay(
     sink: &SinkConnector,
     topics: &DeadLetters,
-    (selected, catches_up): (Selector, bool),
+    (selected, catches_up): (Selector<'_>, bool),
     by: ActorAndTime<'_>,
 ) -> Result<Replayed, Failure> {
     let read_model = ReadModel::open(sink).await?;
-    let letters = Letters::read(read_model.db(), sink, topics, Some(selected.clone())).await?;
-    if !letters.pending.iter().any(|letter| selected(&letter.found)) {
+    let letters = Letters::read(read_model.db(), sink, topics, Some(selected)).await?;
+    if !letters
+        .pending
+        .iter()
+        .any(|letter| letter.outline.is_selected)
+    {
         return Ok(Replayed::default());
     }
     // An inbox that was emptied no longer knows which events the read model has.
@@ -72,13 +76,13 @@ pub(crate) async fn replay(
         by,
         read_model: &read_model,
         writer: DlqWriter::open(sink, topics).await?,
-        applied: AppliedEvents::after(&letters.replayed),
+        applied: AppliedEvents::after(letters.replayed),
         freed: HashSet::new(),
         stuck: HashSet::new(),
         ahead: HashSet::new(),
         result: Replayed::default(),
     };
-    let mut outcome = replay.pass(letters.pending, &selected).await;
+    let mut outcome = replay.pass(letters.pending).await;
     if outcome.is_ok() && catches_up && topics.by_aggregate {
         outcome = replay.catch_up().await;
     }
@@ -105,24 +109,47 @@ struct Replay<'r> {
     result: Replayed,
 }
 
-type Batch<'l> = [(&'l PendingLetter, Event<'l>)];
+/// A pending record with its event.
+struct DueLetter<'l> {
+    letter: &'l PendingLetter,
+    stored: &'l SinkLetter,
+    event: Event<'l>,
+}
+
+type Batch<'l> = [DueLetter<'l>];
 
 impl Replay<'_> {
-    async fn pass(
-        &mut self,
-        mut letters: Vec<PendingLetter>,
-        selected: &Selector,
-    ) -> Result<(), Failure> {
+    async fn pass(&mut self, letters: Vec<PendingLetter>) -> Result<(), Failure> {
         let mut decoder = Decoder::new(self.sink);
-        // Only `apply.versions` says that versions are the order of a key's events.
-        let version = |letter: &PendingLetter| decoder.version(&letter.found.letter.record);
-        if self.sink.versions != Versions::None
-            && !self.topics.by_aggregate
-            && letters.iter().all(|letter| version(letter).is_some())
-        {
-            letters.sort_by_cached_key(version);
+        let mut rest = letters.as_slice();
+        while !rest.is_empty() {
+            let len = window_len(rest.iter().map(|letter| {
+                if letter.may_be_applied() {
+                    letter.outline.bytes
+                } else {
+                    0
+                }
+            }));
+            let (window, later) = rest.split_at(len);
+            self.apply_window(window, &mut decoder).await?;
+            rest = later;
         }
-        let mut letters = letters.iter().peekable();
+        Ok(())
+    }
+
+    /// Reads the records of `window` again, and applies those that are due in batches.
+    async fn apply_window(
+        &mut self,
+        window: &[PendingLetter],
+        decoder: &mut Decoder,
+    ) -> Result<(), Failure> {
+        let outlines: Vec<&LetterOutline> = window
+            .iter()
+            .filter(|letter| letter.may_be_applied())
+            .map(|letter| &letter.outline)
+            .collect();
+        let records = read_window(self.sink, self.topics, &outlines).await?;
+        let mut letters = window.iter().peekable();
         while letters.peek().is_some() {
             let mut batch = Vec::new();
             let mut bytes = 0;
@@ -130,15 +157,24 @@ impl Replay<'_> {
                 && bytes < BATCH_BYTES
                 && let Some(letter) = letters.next()
             {
-                if !self.is_due(letter, selected(&letter.found)) {
+                if !self.is_due(letter) {
                     continue;
                 }
-                let stored = &letter.found.letter;
+                let Some(stored) = records.get(&letter.outline.position) else {
+                    return Err(Failure::retriable(format!(
+                        "the record of event {:?} has disappeared from the dead-letter topic; replay again",
+                        letter.outline.event_id
+                    )));
+                };
                 decoder.fetch_schemas(self.sink, &stored.record).await?;
-                match stored.event(&decoder) {
+                match stored.event(decoder) {
                     Ok(event) => {
                         bytes += event.size();
-                        batch.push((letter, event));
+                        batch.push(DueLetter {
+                            letter,
+                            stored,
+                            event,
+                        });
                     }
                     Err(failure) => self.keep_rejected(letter, stored.event_id(), failure),
                 }
@@ -153,9 +189,10 @@ impl Replay<'_> {
         letter.aggregate.filter(|_| self.topics.by_aggregate)
     }
 
-    fn is_due(&mut self, letter: &PendingLetter, is_selected: bool) -> bool {
+    fn is_due(&mut self, letter: &PendingLetter) -> bool {
         let aggregate = self.ordered(letter);
-        let position = position(&letter.found);
+        let position = letter.outline.position;
+        let is_selected = letter.outline.is_selected;
         if letter.is_ahead {
             self.ahead.extend(is_selected.then_some(position));
             return false;
@@ -181,10 +218,10 @@ impl Replay<'_> {
         if batch.is_empty() {
             return Ok(());
         }
-        let mut done: Vec<&PendingLetter> = Vec::new();
+        let mut done: Vec<&DueLetter<'_>> = Vec::new();
         let outcome = match self.apply(batch, &[], Vec::new()).await {
             Ok(()) => {
-                done.extend(batch.iter().map(|(letter, _)| letter));
+                done.extend(batch);
                 Ok(())
             }
             Err(it) if it.failure.class() == Class::Poison || is_refusal(&it.failure) => {
@@ -194,27 +231,29 @@ impl Replay<'_> {
         };
         // What was applied before a failure counts too.
         self.result.count += done.len();
-        self.freed.extend(done.iter().filter_map(|it| it.aggregate));
-        let audits = done
-            .iter()
-            .map(|it| audit(self.sink, &it.found, Action::Replayed, self.by));
-        let audited = self.writer.write_audits(&audits.collect::<Vec<_>>()).await;
+        let mut audits = Vec::new();
+        for due in done {
+            self.freed.extend(due.letter.aggregate);
+            let id = due.letter.outline.id;
+            audits.push(audit(self.sink, id, due.stored, Action::Replayed, self.by));
+        }
+        let audited = self.writer.write_audits(&audits).await;
         outcome.and(audited)
     }
 
     async fn apply_each<'l>(
         &mut self,
-        batch: &Batch<'l>,
-        done: &mut Vec<&'l PendingLetter>,
+        batch: &'l Batch<'l>,
+        done: &mut Vec<&'l DueLetter<'l>>,
     ) -> Result<(), Failure> {
         // `stuck` may have an aggregate because of a record behind this batch's.
         let mut rejected = HashSet::new();
         for one in batch.chunks(1) {
-            let aggregate = self.ordered(one[0].0);
+            let aggregate = self.ordered(one[0].letter);
             if aggregate.is_some_and(|it| rejected.contains(&it)) {
                 self.result.blocked += 1;
             } else if self.apply_alone(one).await? {
-                done.push(one[0].0);
+                done.push(&one[0]);
             } else {
                 rejected.extend(aggregate);
             }
@@ -224,7 +263,11 @@ impl Replay<'_> {
 
     /// Whether the only event of `one` was applied. A rejected event that it releases goes to the DLQ.
     async fn apply_alone(&mut self, one: &Batch<'_>) -> Result<bool, Failure> {
-        let (letter, event) = &one[0];
+        let DueLetter {
+            letter,
+            stored,
+            event,
+        } = &one[0];
         let mut removed = Vec::new();
         let mut added = Vec::new();
         loop {
@@ -240,7 +283,7 @@ impl Replay<'_> {
             };
             let released = RejectedEvent {
                 content: LetterContent::WaitingEvent(&waited),
-                origin: letter.found.letter.origin(),
+                origin: stored.origin(),
                 id: &waited.id,
                 cause: Cause::Poison,
                 reason: &rejection.failure.to_string(),
@@ -262,13 +305,16 @@ impl Replay<'_> {
     ) -> Result<(), Box<Rejection>> {
         let mut changes = OffsetChanges::default();
         changes.blocks.add = added;
-        changes.blocks.release = batch.iter().filter_map(|it| it.0.block.clone()).collect();
-        let events: Vec<&Event<'_>> = batch.iter().map(|(_, event)| event).collect();
+        changes.blocks.release = batch
+            .iter()
+            .filter_map(|due| due.letter.block.clone())
+            .collect();
+        let events: Vec<&Event<'_>> = batch.iter().map(|due| &due.event).collect();
         let predecessors = predecessor_times(self.read_model.db(), self.sink, &events).await?;
         let applied = self.read_model.apply(&changes, &events, removed).await?;
         for (index, _) in applied.effects.iter().filter(|(_, waited)| !waited) {
-            let (letter, event) = &batch[*index];
-            self.applied.add(letter, event, &predecessors);
+            let due = &batch[*index];
+            self.applied.add(due.letter, &due.event, &predecessors);
         }
         Ok(())
     }
@@ -290,14 +336,15 @@ impl Replay<'_> {
         for _ in 0..CATCH_UP_PASSES {
             blocks::pause(db, self.sink).await?;
             let freed: HashSet<_> = self.freed.difference(&self.stuck).copied().collect();
-            let selected: Selector = Arc::new(move |found: &Found| {
+            let selected: Selector<'_> = &|found: &Found| {
                 found
                     .letter
                     .key_hash()
-                    .is_some_and(|it| freed.contains(&it))
-            });
-            let letters = Letters::read(db, self.sink, self.topics, Some(selected.clone())).await?;
-            self.pass(letters.pending, &selected).await?;
+                    .is_some_and(|aggregate| freed.contains(&aggregate))
+            };
+            let Letters { pending, .. } =
+                Letters::read(db, self.sink, self.topics, Some(selected)).await?;
+            self.pass(pending).await?;
             blocked = self.blocked_again().await?;
             if blocked.is_empty() {
                 break;

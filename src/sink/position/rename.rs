@@ -18,7 +18,7 @@ use crate::config::SinkConnector;
 use crate::deadletter::Log;
 use crate::postgres::{Transactional, literal};
 use crate::sink::apply::{targets, waiting};
-use crate::sink::dlq::{blocks, letters};
+use crate::sink::dlq::{blocks, visit_letters};
 
 /// Fails if another sink of this database has read one of the partitions with our consumer group, and
 /// this sink has not. `stored` are its own offsets.
@@ -203,10 +203,13 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
     }
     if let Some(topics) = &sink.errors.dead_letters {
         let log = Log::new(from, topics, &sink.producer);
-        if !letters(&old, &log, |found| found.settled.is_none())
-            .await?
-            .is_empty()
-        {
+        let mut has_pending = false;
+        visit_letters(&old, &log, |found| {
+            has_pending |= found.settled.is_none();
+            Ok(())
+        })
+        .await?;
+        if has_pending {
             return rejected(
                 "it has pending dead-letter records; replay or discard them under its old name first",
             );

@@ -11,7 +11,7 @@ use crate::support::advice::paste;
 use crate::support::command::{Finished, run_files};
 use crate::support::connector::write_files;
 use crate::support::postgres::PASSWORD;
-use crate::support::{Connector, Scene, Walpost, Worker, wait};
+use crate::support::{Connector, Scene, Walpost, Worker, http, wait, weight};
 
 const OK: &str = r#"{"status": "OK"}"#;
 const BAD: &str = r#"{"status": "BAD"}"#;
@@ -299,6 +299,45 @@ fn a_replay_releases_a_busy_key() {
     });
     it.expect("A", &all.join(" "));
     it.expect_blocks(0);
+    walpost.stop();
+}
+
+/// The dead letters have 200 MB. The list and the replay use the REST API, so that one process has all peaks.
+#[test]
+fn a_start_a_list_and_a_replay_do_not_hold_all_payloads() {
+    weight::heavy();
+    const LETTERS: i64 = 800;
+    let mut it = Setup::new("bulky");
+    let ids: Vec<String> = (1..=LETTERS).map(|number| format!("A{number}")).collect();
+    let bulky = format!(r#"{{"status": "OK", "text": "{}"}}"#, "x".repeat(250_000));
+    let mut events: Vec<(&str, &str)> =
+        ids.iter().map(|id| (id.as_str(), bulky.as_str())).collect();
+    events[0].1 = BAD;
+    it.send(&events);
+    let mut walpost = it.start();
+    wait::until("all are dead letters", 5 * wait::SOON, || {
+        it.scene.number(BLOCKS) == Some(LETTERS)
+    });
+    walpost.stop();
+    it.fix();
+
+    it.send(&[("B1", OK)]);
+    let mut walpost = it.start();
+    it.expect("B", "B1");
+    let path = format!("/connectors/{}/dead-letters", it.connector.name);
+    wait::until("all are listed", wait::SOON, || {
+        walpost.get(&path).json()["waiting"] == LETTERS
+    });
+    let json = [("content-type", "application/json")];
+    let replay = http::send(walpost.port(), "POST", &format!("{path}/replay"), &json, "").unwrap();
+    assert!(matches!(replay.status, 200 | 202), "{}", replay.body);
+    wait::until("all are replayed", 5 * wait::SOON, || {
+        it.scene.number(BLOCKS) == Some(0)
+    });
+    walpost.wait_log(&format!("replayed {LETTERS} dead letters"));
+    it.expect("A", &ids.join(" "));
+    let peak = walpost.peak_memory();
+    assert!(peak < 150_000_000, "{peak} bytes");
     walpost.stop();
 }
 
