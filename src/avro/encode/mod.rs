@@ -257,7 +257,7 @@ impl<'d, D: Datum<'d>> Matcher<D> {
     fn new(object: D, members: usize) -> Self {
         Self {
             object,
-            matched: smallvec::from_elem(false, members),
+            matched: std::iter::repeat_n(false, members).collect(),
             next: 0,
         }
     }

@@ -107,7 +107,7 @@ impl Inputs {
         for input in &self.columns {
             columns.push(table.columns[input.position].masked_text(new, old));
         }
-        let mut json: SmallVec<Option<&str>, 16> = smallvec::from_elem(None, self.slots);
+        let mut json: SmallVec<Option<&str>, 16> = std::iter::repeat_n(None, self.slots).collect();
         for (input, text) in self.columns.iter().zip(&columns) {
             if let (Some(document), Ok(Some(text))) = (&input.document, text) {
                 document.find(text, &mut json);
