@@ -2,6 +2,7 @@
 
 mod admin;
 mod client_certificate;
+mod codecs;
 mod headers;
 mod leader_epoch;
 mod partial_chains;
@@ -30,6 +31,7 @@ pub(crate) use admin::{
     ANY_TOPIC, ConfigEntries, NewTopic, Resource, create_topics, delete_group, describe_configs,
 };
 pub(crate) use client_certificate::withhold_unaccepted_certificate;
+pub(crate) use codecs::{lz4_size, snappy_size};
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
 pub(crate) use partial_chains::allow_partial_chains;

@@ -28,6 +28,7 @@ pub(super) use machine::FoundTopic;
 pub(super) use settings::TransportSettings;
 #[cfg(feature = "fuzzing")]
 pub(crate) use wire::fuzzing::check_responses;
+pub(super) use wire::{BatchBuilder, Compression, Compressor, Record as WireRecord};
 
 use super::ack::LAST;
 use super::client::reports::Reports;

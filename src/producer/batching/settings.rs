@@ -231,21 +231,14 @@ fn bootstrap(properties: &ResolvedSettings<'_>) -> Result<Vec<Address>, Failure>
 fn compression(properties: &ResolvedSettings<'_>) -> Result<Compression, Failure> {
     // -1 selects the codec's default.
     let level: i32 = properties.parse("compression.level", -1)?;
-    match properties.get("compression.type").unwrap_or("none") {
-        "none" => Ok(Compression::None),
-        "gzip" => Ok(Compression::Gzip {
-            level: level.try_into().ok(),
-        }),
-        "snappy" => Ok(Compression::Snappy),
-        "lz4" if level > 0 => Err(unsupported(&format!(
+    let name = properties.get("compression.type").unwrap_or("none");
+    match Compression::named(name, level) {
+        Some(Compression::Lz4) if level > 0 => Err(unsupported(&format!(
             "{} with compression.type=lz4",
             properties.written_name("compression.level")
         ))),
-        "lz4" => Ok(Compression::Lz4),
-        "zstd" => Ok(Compression::Zstd {
-            level: (level >= 0).then_some(level),
-        }),
-        _ => Err(properties.invalid("compression.type")),
+        Some(compression) => Ok(compression),
+        None => Err(properties.invalid("compression.type")),
     }
 }
 

@@ -49,7 +49,7 @@ impl RecordLimits {
 
     /// Whether a record may be smaller in Kafka than it is here.
     pub(crate) fn compresses(&self) -> bool {
-        self.rules.compresses
+        self.rules.compresses()
     }
 
     /// Why the record would be rejected, if that is certain. `partitions` is its topic's count.

@@ -1,6 +1,7 @@
 //! Looks up or creates each topic before its first record. Errors name the topic and a remedy.
 
 mod bulk_creation;
+mod compressed;
 pub(super) mod limits;
 pub(super) mod preparing;
 pub(super) mod retention;

@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use super::Freshness;
+use super::compressed::ProducerCodec;
 use super::violation::Violation;
 use crate::common::record::{Record, wall_clock_ms};
 use crate::kafka::{BATCH_BYTES, Inspector, REQUEST_OVERHEAD, Settings, TopicSettings};
@@ -28,8 +29,8 @@ pub(in crate::producer) struct Rules {
     topics: HashMap<String, (TopicRules, Instant)>,
     /// `socket.request.max.bytes`: `None` before the lookup, `Some(None)` if it could not be read.
     request_bytes: Option<Option<usize>>,
-    /// Brokers check sizes after compression, so the uncompressed size proves nothing.
-    pub(super) compresses: bool,
+    /// Brokers check sizes after compression.
+    codec: Option<ProducerCodec>,
     checks_all_topics: bool,
 }
 
@@ -46,13 +47,16 @@ struct TopicRules {
 
 impl Rules {
     pub(super) fn new(settings: &Settings) -> Self {
-        let codec = settings.get("compression.type");
         Self {
             topics: HashMap::new(),
             request_bytes: None,
-            compresses: codec.is_some_and(|codec| codec != "none"),
+            codec: ProducerCodec::of(settings),
             checks_all_topics: false,
         }
+    }
+
+    pub(super) fn compresses(&self) -> bool {
+        self.codec.is_some()
     }
 
     /// From now on, looks up the limits of every topic.
@@ -116,7 +120,18 @@ impl Rules {
         if self.topics.is_empty() {
             return None;
         }
-        let size = if self.compresses { 0 } else { record.size() };
+        // A record that passes as it is needs no compression here, because a batch never grows by it.
+        let uncompressed = self.violation_at_size(record, record.size())?;
+        let Some(codec) = &self.codec else {
+            return Some(uncompressed);
+        };
+        // A record that cannot be measured exceeds no limit.
+        let batch_bytes = codec.batch_bytes(record).unwrap_or(0);
+        self.violation_at_size(record, batch_bytes.saturating_sub(BATCH_OVERHEAD))
+    }
+
+    /// Why Kafka would reject `record`, if it took `size` bytes besides [`BATCH_OVERHEAD`].
+    fn violation_at_size(&self, record: &Record<'_>, size: usize) -> Option<Violation> {
         if let Some(most) = self.request_bytes.flatten()
             && size + REQUEST_OVERHEAD > most
         {
@@ -175,7 +190,37 @@ impl TopicRules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::producer::tests::record;
+    use crate::config::KafkaProperties;
+    use crate::kafka::Role;
+    use crate::producer::tests::{TOPIC, record};
+
+    #[test]
+    fn a_compressed_record_is_rejected_only_if_its_batch_exceeds_the_limit() {
+        let value: String = (0..2000).map(|n| format!("line {n}, ")).collect();
+        let record = record("k", "1", value.as_bytes());
+        for transport in ["librdkafka", "batching"] {
+            for codec in ["gzip", "snappy", "lz4", "zstd"] {
+                let pairs = [
+                    ("bootstrap.servers", "localhost:1"),
+                    ("transport", transport),
+                    ("compression.type", codec),
+                ];
+                let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+                let java = KafkaProperties(pairs.into());
+                let settings = Settings::translate(&java, Role::Producer, "test").unwrap();
+                let mut rules = Rules::new(&settings);
+                let bytes = rules.codec.as_ref().unwrap().batch_bytes(&record).unwrap();
+                assert!(bytes < record.size(), "{transport}, {codec}");
+                rules.assume_limit(TOPIC, bytes);
+                assert_eq!(rules.violation(&record), None, "{transport}, {codec}");
+                rules.assume_limit(TOPIC, bytes - 1);
+                assert!(
+                    matches!(rules.violation(&record), Some(Violation::TopicLimit { .. })),
+                    "{transport}, {codec}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn a_topic_s_rules_judge_only_what_is_certain() {

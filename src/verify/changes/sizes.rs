@@ -1,6 +1,6 @@
 //! Finds the rows that are too large to publish, by the limits that the connector's producer applies.
 //!
-//! With compression, or without the `DescribeConfigs` ACL, a row's size is not compared with its topic's limit.
+//! Without the `DescribeConfigs` ACL, a row's size is not compared with its topic's limit.
 
 use std::collections::BTreeSet;
 

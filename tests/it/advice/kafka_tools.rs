@@ -38,8 +38,8 @@ fn paste(command: &str) {
 
 #[test]
 fn the_command_for_an_event_that_is_too_large_lets_it_through() {
-    // Without compression walpost finds the fault, and with it only the broker can.
-    for codec in ["none", "lz4"] {
+    // walpost finds the fault itself only in a record that is larger than any default limit.
+    for (codec, bytes) in [("none", 2_000_000), ("lz4", 500_000)] {
         let mut scene = Scene::new("too_large");
         let limit = [("max.message.bytes", "100000")];
         scene.kafka.create_topic(&scene.topic("order"), 1, &limit);
@@ -49,7 +49,7 @@ fn the_command_for_an_event_that_is_too_large_lets_it_through() {
         let mut walpost =
             Walpost::start(&scene.worker(), &[&connector]).allowing("max.message.bytes");
         walpost.wait_streaming();
-        insert_large(&mut scene, 2_000_000);
+        insert_large(&mut scene, bytes);
         walpost.expect_exit(4, &["poison_event", "is too large for topic"]);
 
         paste(advised(&walpost.log(), "kafka-configs.sh"));

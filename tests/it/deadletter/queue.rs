@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, PAYLOAD_MARKER, run_files, show_files};
-use crate::support::consumer::numbers;
-use crate::support::{Connector, Record, Scene, Tail, Walpost, Worker, consumer, wait};
+use crate::support::consumer::{Isolation, numbers};
+use crate::support::{Connector, Record, Scene, Tail, Transport, Walpost, Worker, consumer, wait};
 
 const ID: &str = "bad00000-0000-4000-8000-000000000bad";
 
@@ -409,6 +409,42 @@ fn letters_of_a_refusal(scene: &mut Scene, worker: &Worker, connector: &Connecto
     assert_eq!(found[0].json()["stage"], "KAFKA_PRODUCE");
     assert_eq!(lettered(&found[1..]), [4]);
     walpost
+}
+
+#[test]
+fn an_event_that_is_too_large_after_compression_costs_no_restart_and_no_duplicate() {
+    // Of each hundred, event 50 is too large, 51 has its key, and 75 fits only after compression.
+    const EVENTS: &str = "insert into outbox (aggregatetype, aggregateid, payload)
+        select 'order', case when n % 100 in (50, 51) then 'large' || n / 100 else 'k' end,
+               jsonb_build_object('n', n, 's', case n % 100
+                   when 50 then (select string_agg(md5(i::text), '') from generate_series(1, 50000) i)
+                   when 75 then repeat('x', 1600000) end)
+        from generate_series(1, 300) n order by n";
+    let (dead, published): (Vec<i64>, Vec<i64>) =
+        (1..=300_i64).partition(|n| matches!(n % 100, 50 | 51));
+    for transport in Transport::ALL {
+        for exactly_once in [false, true] {
+            let mut scene = Scene::new("letters");
+            let order = scene.topic("order");
+            scene.kafka.create_topic(&order, 1, &[]);
+            let connector = tolerant(&scene)
+                .transport(transport)
+                .set("producer.override.compression.type", "lz4");
+            let mut walpost = start_with(&scene.worker_for(exactly_once), &connector);
+            scene.sql(EVENTS);
+            let position = scene.position();
+            scene.wait_confirmed(position);
+            assert_eq!(lettered(letters(&scene).exactly(dead.len())), dead);
+            // A restart would leave duplicates, or the records of an aborted transaction.
+            let written =
+                consumer::read_as(&scene.kafka.bootstrap(), &[&order], Isolation::Uncommitted);
+            assert_eq!(numbers(&written), published);
+            assert_eq!(numbers(&scene.records("order")), published);
+            let log = walpost.log();
+            assert_eq!(log.matches("rereading").count(), 0, "{log}");
+            walpost.stop();
+        }
+    }
 }
 
 /// An event of `parts` times 32 bytes.

@@ -61,6 +61,11 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
+    /// The bytes that sealing compresses.
+    pub(crate) fn encoded_records(&self) -> &[u8] {
+        &self.bytes[HEADER_BYTES..]
+    }
+
     /// Appends `record` unless the batch would exceed `max_bytes`. The first record always fits.
     pub(crate) fn try_push<'h>(
         &mut self,

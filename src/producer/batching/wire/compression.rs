@@ -22,6 +22,24 @@ pub(crate) enum Compression {
     Zstd { level: Option<i32> },
 }
 
+impl Compression {
+    /// The codec of a `compression.type`. A negative level selects its default.
+    pub(crate) fn named(name: &str, level: i32) -> Option<Self> {
+        match name {
+            "none" => Some(Self::None),
+            "gzip" => Some(Self::Gzip {
+                level: level.try_into().ok(),
+            }),
+            "snappy" => Some(Self::Snappy),
+            "lz4" => Some(Self::Lz4),
+            "zstd" => Some(Self::Zstd {
+                level: (level >= 0).then_some(level),
+            }),
+            _ => None,
+        }
+    }
+}
+
 pub(crate) struct Compressor {
     compression: Compression,
     /// Reused, because creating it takes longer than compressing a small batch.
@@ -48,7 +66,7 @@ impl Compressor {
     }
 
     /// `None` unless the codec produces something smaller than `records`.
-    pub(super) fn compress(&mut self, records: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn compress(&mut self, records: &[u8]) -> Option<Vec<u8>> {
         let compressed = match self.compression {
             Compression::None => None,
             Compression::Gzip { level } => gzip(records, level),

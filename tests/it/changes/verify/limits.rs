@@ -286,7 +286,7 @@ fn nothing_is_deleted_from_a_topic_with_another_connectors_records() {
 fn a_repair_that_the_connector_cannot_publish_is_reported() {
     let mut site = Site::new("too_large", "", |it| it.set("flush.lsn.source", "false"));
     site.hide("insert into orders values (1, repeat('x', 2000000))");
-    // With compression in its file, the command cannot know that the row is too large.
+    // With compression in its file, the command finds that the row fits.
     site.connector = site
         .connector
         .set("producer.override.compression.type", "lz4");
