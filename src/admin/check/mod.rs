@@ -58,7 +58,7 @@ async fn check_connector(worker: &Worker, connector: &Connector) -> Checks {
 async fn check_for_production(worker: &Worker, source: &SourceConnector, checks: &mut Checks) {
     // Managed services limit new connections, so all questions go through the same clients.
     let has_offsets_topic = matches!(worker.offsets, OffsetStorage::Topic(_));
-    let of_worker = Some(&worker.client).filter(|_| has_offsets_topic);
+    let of_worker = has_offsets_topic.then_some(&worker.client);
     let clients = of_worker.into_iter().chain([&source.delivery.producer]);
     let _held: Vec<_> = clients
         .flat_map(Inspector::open)

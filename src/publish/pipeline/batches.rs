@@ -310,7 +310,7 @@ impl Pipeline {
 
     /// Whether nothing more can become durable.
     pub(in crate::publish) fn is_flushed(&self) -> bool {
-        let producer = Some(&self.sender.producer).filter(|_| !self.sender.has_failed);
+        let producer = (!self.sender.has_failed).then_some(&self.sender.producer);
         self.committer.is_flushed(&self.position, producer)
     }
 

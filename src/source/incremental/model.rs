@@ -150,7 +150,7 @@ impl World {
         let n = self.log.len() as u32 + 100;
         let from = self.rng.u32(..KEYS) * self.rng.u32(..2);
         let to = self.rng.u32(1..KEYS + 6);
-        let toast = Some(n).filter(|_| self.rng.u8(..8) == 0);
+        let toast = (self.rng.u8(..8) == 0).then_some(n);
         let (old, new) = match self.rng.u16(..400) {
             0 => (None, None),
             _ if !table.contains_key(&from) => (None, Some((from, (n, Some(n))))),
@@ -208,7 +208,7 @@ impl World {
         Visibility {
             xmin: running.iter().copied().max_by_key(age).unwrap_or(xmax),
             xmax,
-            running: Some(running).filter(|_| !self.is_standby),
+            running: (!self.is_standby).then_some(running),
         }
     }
 

@@ -36,7 +36,7 @@ impl Visibility {
         let xmin = xid(parts.next()?)?;
         let xmax = xid(parts.next()?)?;
         let running = parts.next()?.split_terminator(',').map(xid);
-        let running = Some(running.collect::<Option<_>>()?).filter(|_| !is_standby);
+        let running = (!is_standby).then_some(running.collect::<Option<_>>()?);
         Some(Self {
             xmin,
             xmax,

@@ -403,7 +403,7 @@ impl<'c> Autoset<'c> {
         let Some(identity) = self.wanted(root, table)?.filter(|it| !it.is_set()) else {
             return Ok(None);
         };
-        let own = Some(&self.own).filter(|_| needs_identity(self.connector));
+        let own = needs_identity(self.connector).then_some(&self.own);
         let others = self.publications.iter().filter(|it| it.includes(table));
         // Postgres checks only the tables that hold rows.
         for publication in others.chain(own).filter(|_| !table.partitioned) {

@@ -409,7 +409,7 @@ impl World {
                 index >= count
             };
         }
-        self.cutoff_ms = self.cutoff_ms.max(Some(cutoff_ms).filter(|_| is_recorded));
+        self.cutoff_ms = self.cutoff_ms.max(is_recorded.then_some(cutoff_ms));
         self.has_deletes = true;
     }
 
