@@ -6,8 +6,9 @@ use super::violation::Violation;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::Record;
-use crate::kafka::{Inspector, KafkaTools, RECORD_BYTES};
+use crate::kafka::{Fallback, Inspector, KafkaTools, RECORD_BYTES};
 use crate::producer::ProducerOptions;
+use crate::producer::client::choice::TransportChoice;
 use crate::producer::client::transport::batching_settings;
 
 pub(crate) struct RecordLimits {
@@ -19,9 +20,11 @@ pub(crate) struct RecordLimits {
 impl RecordLimits {
     /// Fails if the Kafka client does not accept the producer's settings.
     pub(crate) fn new(options: &ProducerOptions) -> Result<Self, Failure> {
-        let settings = crate::producer::client_settings(options)?;
+        let mut settings = crate::producer::client_settings(options)?;
         batching_settings(&settings)?;
         settings.validate()?;
+        // The transports compress a record to different sizes.
+        TransportChoice::apply(&mut settings, &options.delivery, &Fallback::default());
         Ok(Self {
             rules: Rules::new(&settings),
             tools: KafkaTools::of(&settings),
@@ -67,5 +70,29 @@ impl RecordLimits {
     pub(crate) fn lacks_key(&self, record: &Record<'_>, partitions: Option<usize>) -> bool {
         let partitions = partitions.map(|count| count as i32);
         violation(record, partitions, &self.rules, self.record_limit) == Some(Violation::MissingKey)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::producer::tests::{TOPIC, cluster, options, record};
+
+    #[test]
+    fn auto_measures_a_record_with_the_codec_of_the_transport_that_it_chooses() {
+        let mock = cluster(1);
+        let value: String = (0..2000).map(|n| format!("line {n}, ")).collect();
+        let record = record("k", "1", value.as_bytes());
+        let sizes: Vec<usize> = (0..record.size()).collect();
+        let smallest_limit = |transport: &str| {
+            let properties = [("transport", transport), ("compression.type", "snappy")];
+            let mut limits = RecordLimits::new(&options(&mock, &properties)).unwrap();
+            sizes.partition_point(|&bytes| {
+                limits.assume_limit(TOPIC, bytes);
+                limits.rejection(&record, None).is_some()
+            })
+        };
+        assert_ne!(smallest_limit("librdkafka"), smallest_limit("batching"));
+        assert_eq!(smallest_limit("auto"), smallest_limit("batching"));
     }
 }
