@@ -279,6 +279,12 @@ impl OffsetStore {
         self.state.has_urgent_changes(at)
     }
 
+    /// Whether an offset at `at` would store a request, or the result of one, that a client waits for.
+    pub(crate) fn has_waiting_client_at(&self, at: Lsn) -> bool {
+        self.snapshots_if_any()
+            .is_some_and(|snapshots| snapshots.has_waiting_client_at(at))
+    }
+
     /// The shortest time between two writes, if an initial load would otherwise rewrite a large file too often.
     pub(crate) fn load_interval(&self) -> Option<Duration> {
         let Backend::File(store) = &self.backend else {

@@ -95,6 +95,7 @@ struct Version {
     /// This version of the snapshot state counts rows as published that Kafka has not acknowledged
     /// yet.
     awaits_rows: bool,
+    has_waiting_client: bool,
 }
 
 impl SnapshotVersions {
@@ -143,8 +144,26 @@ impl SnapshotLog {
             lsn,
             members,
             awaits_rows,
+            has_waiting_client: false,
         });
         state.encoded + state.later.len() as u64
+    }
+
+    /// Records that a client waits until the newest version is stored.
+    pub(crate) fn note_waiting_client(&self) {
+        if let Some(version) = self.0.lock().later.back_mut() {
+            version.has_waiting_client = true;
+        }
+    }
+
+    /// Whether an offset at `lsn` would be the first one with a version that a client waits for.
+    pub(crate) fn has_waiting_client_at(&self, lsn: Lsn) -> bool {
+        self.0
+            .lock()
+            .later
+            .iter()
+            .take_while(|version| version.lsn <= lsn && !version.awaits_rows)
+            .any(|version| version.has_waiting_client)
     }
 
     /// Kafka has acknowledged a batch that ends at `lsn`. That may also be the batch before a chunk at the
@@ -240,6 +259,25 @@ mod tests {
             log.on_stored();
             assert_eq!(log.stored(), number);
         }
+    }
+
+    #[test]
+    fn a_waiting_client_hastens_one_offset_and_only_after_all_its_rows() {
+        let log = SnapshotLog::default();
+        let lsn = Lsn::new(20).unwrap();
+        let first_chunk = log.push(lsn, SnapshotMembers::default(), true);
+        let last_chunk = log.push(lsn, SnapshotMembers::default(), true);
+        log.note_waiting_client();
+        log.on_rows_delivered(first_chunk);
+        assert!(log.has_unstored_at(lsn) && !log.has_waiting_client_at(lsn));
+
+        log.on_rows_delivered(last_chunk);
+        assert!(log.has_waiting_client_at(lsn));
+        assert!(!log.has_waiting_client_at(Lsn::new(19).unwrap()));
+
+        log.advance_to(Some(lsn));
+        log.push(lsn, SnapshotMembers::default(), false);
+        assert!(!log.has_waiting_client_at(lsn));
     }
 
     #[test]

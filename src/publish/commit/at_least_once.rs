@@ -60,6 +60,7 @@ impl AtLeastOnce {
                 || self.store.has_unstored_metadata()
                 || snapshots.is_some_and(|snapshots| snapshots.has_unstored_at(lsn)),
             is_awaited: position.is_confirmation_awaited,
+            has_waiting_client: self.store.has_waiting_client_at(lsn),
             ..self.since_write
         }
     }

@@ -171,6 +171,14 @@ impl Committer for ExactlyOnce {
             let due = self.idle_schedule.due_at(position.has_waiting_command);
             return Some(due.unwrap_or_else(Instant::now));
         }
+        // A transaction with records keeps the boundary that the user has configured.
+        if has_unstored
+            && !self.schedule.has_records()
+            && let Some(lsn) = position.lsn()
+            && self.store.has_waiting_client_at(lsn)
+        {
+            return Some(Instant::now());
+        }
         self.schedule.due_at(has_unstored)
     }
 

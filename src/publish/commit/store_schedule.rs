@@ -32,6 +32,8 @@ pub(super) struct Unstored {
     pub(super) has_new_state: bool,
     /// Postgres waits for the offset to be confirmed.
     pub(super) is_awaited: bool,
+    /// A client waits for this state before it sends its next request.
+    pub(super) has_waiting_client: bool,
 }
 
 pub(super) struct StoreSchedule {
@@ -53,8 +55,12 @@ impl StoreSchedule {
         }
     }
 
-    /// The earliest time for the next write; `None` for the first one, which need not wait.
+    /// The earliest time for the next write; `None` if it need not wait, like the first one.
     pub(super) fn due_at(&self, unstored: Unstored) -> Option<Instant> {
+        // Requests limit the rate of these writes, because each causes at most two.
+        if unstored.has_waiting_client {
+            return None;
+        }
         let is_urgent =
             unstored.has_new_state || unstored.is_awaited || unstored.records >= RECORDS_PER_WRITE;
         let interval = if unstored.has_commit && is_urgent {
@@ -91,6 +97,7 @@ mod tests {
         records: 0,
         has_new_state: false,
         is_awaited: false,
+        has_waiting_client: false,
     };
 
     const COMMIT: Unstored = Unstored {
@@ -175,6 +182,18 @@ mod tests {
             assert_eq!(stream.writes_in(10, urgent), 200);
             assert_eq!(stream.writes_in(1, COMMIT), 1);
         }
+    }
+
+    #[test]
+    fn a_waiting_client_needs_no_credit_and_leaves_no_debt() {
+        let request = Unstored {
+            has_new_state: true,
+            has_waiting_client: true,
+            ..IDLE
+        };
+        let mut stream = Stream::steady(DEFAULT_FLUSH_MS);
+        assert_eq!(stream.writes_in(1, request), 100);
+        assert_eq!(stream.writes_in(10, COMMIT), 10);
     }
 
     #[test]

@@ -14,6 +14,8 @@ const NEXT: u64 = u64::MAX;
 pub(super) struct Checkpoints {
     /// Whether the snapshot queue has changed since its last checkpoint.
     pub(super) is_dirty: bool,
+    /// Whether a client waits for the next checkpoint, which is then stored without the usual delay.
+    pub(super) has_waiting_client: bool,
     /// The number of the snapshot queue's newest checkpoint that is known to be durable.
     pub(super) stored: u64,
     /// The number of the checkpoint that must be durable before a chunk or a tombstone is published.
@@ -32,6 +34,7 @@ impl Checkpoints {
     pub(super) fn new() -> Self {
         Self {
             is_dirty: true,
+            has_waiting_client: false,
             stored: 0,
             required: 0,
             replies: Vec::new(),
@@ -60,6 +63,7 @@ impl Checkpoints {
             receipt,
         });
         self.is_dirty = true;
+        self.has_waiting_client = true;
     }
 
     /// Records that the snapshot queue was encoded for the offset as checkpoint `number`. The replies and chunks that
@@ -70,6 +74,7 @@ impl Checkpoints {
         }
         self.required = number.min(self.required);
         self.is_dirty = false;
+        self.has_waiting_client = false;
     }
 
     pub(super) fn has_replies(&self) -> bool {

@@ -128,6 +128,9 @@ impl IncrementalSnapshots {
         let job = self.queue.work.jobs.front();
         let makes_room =
             job.is_some_and(|it| it.follows_migration || self.queue.known.needs_snapshot(it.oid));
+        // A client sends its next keys only once the status has this result.
+        self.checkpoints.has_waiting_client |=
+            job.is_some_and(|job| matches!(job.wanted, Wanted::Keys(_)));
         if let Some(id) = self.queue.work.jobs.front_id() {
             self.queue.end(id, state, cause);
         }

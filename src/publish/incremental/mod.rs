@@ -358,6 +358,9 @@ impl IncrementalSnapshots {
         let number = self
             .queue
             .checkpoint(|members| log.push(at, members, awaits_rows));
+        if self.checkpoints.has_waiting_client {
+            log.note_waiting_client();
+        }
         if let Some(scan) = hidden {
             self.hidden_progress.keep(number, scan);
         }
