@@ -7,6 +7,7 @@ use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::status::request_to;
 use crate::common::error::Failure;
@@ -109,7 +110,7 @@ impl ConnectorApi {
         &self,
         tables: &[String],
     ) -> Result<Vec<TableSnapshot>, Failure> {
-        let mut interval = FIRST_POLL_INTERVAL;
+        let began = Instant::now();
         let mut log = WaitLog::default();
         loop {
             let mut snapshots = self.snapshot_listing().await?.snapshots;
@@ -124,8 +125,9 @@ impl ConnectorApi {
             if snapshots.iter().all(|it| it.state.has_ended()) {
                 return Ok(snapshots);
             }
+            // A long list of keys pays for a late look once per request.
+            let interval = (began.elapsed() / 8).clamp(FIRST_POLL_INTERVAL, POLL_INTERVAL);
             tokio::time::sleep(interval).await;
-            interval = POLL_INTERVAL.min(interval * 2);
         }
     }
 
