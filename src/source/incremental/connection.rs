@@ -67,7 +67,7 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
     }
 }
 
-pub(super) struct ChunkConnection {
+pub(crate) struct ChunkConnection {
     connection: Option<Connection>,
     /// The [`Plan::settings`] of the connection.
     settings: String,
@@ -83,7 +83,7 @@ pub(super) struct ChunkConnection {
 
 impl ChunkConnection {
     /// Connects with the first chunk.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             connection: None,
             settings: String::new(),
@@ -103,7 +103,7 @@ impl ChunkConnection {
         self.limit = FIRST_ROWS;
     }
 
-    pub(super) async fn disconnect(&mut self) {
+    pub(crate) async fn disconnect(&mut self) {
         if let Some(connection) = self.connection.take() {
             connection.terminate().await;
         }

@@ -23,7 +23,7 @@ const DENIED: &str = "42501";
 
 pub(crate) struct TableCursor<'p> {
     plan: &'p Plan,
-    connection: ChunkConnection,
+    connection: &'p mut ChunkConnection,
     /// `None` after the last chunk.
     next: Option<Range>,
     lsn: Lsn,
@@ -38,10 +38,13 @@ pub(crate) enum Step {
 }
 
 impl<'p> TableCursor<'p> {
-    pub(crate) fn new(plan: &'p Plan) -> Self {
+    /// After [`Step::End`] or [`Step::Outdated`], the `connection` has no transaction, and can serve the next table.
+    /// After an error, it must be dropped.
+    pub(crate) async fn begin(plan: &'p Plan, connection: &'p mut ChunkConnection) -> Self {
+        connection.begin_table(plan).await;
         Self {
             plan,
-            connection: ChunkConnection::new(),
+            connection,
             next: Some(Range::Start),
             lsn: Lsn::MIN,
         }
@@ -49,7 +52,6 @@ impl<'p> TableCursor<'p> {
 
     pub(crate) async fn step(&mut self) -> Result<Step, Failure> {
         let Some(range) = self.next.take() else {
-            self.connection.disconnect().await;
             return Ok(Step::End(self.lsn));
         };
         let began = Instant::now();
@@ -77,6 +79,7 @@ impl<'p> TableCursor<'p> {
             }
         };
         let Some(chunk) = chunk else {
+            // Its transaction may still be open, or have failed.
             self.connection.disconnect().await;
             return Ok(Step::Outdated);
         };

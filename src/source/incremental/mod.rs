@@ -33,7 +33,7 @@ mod statistics;
 mod visibility;
 mod window;
 
-pub(crate) use connection::is_transient;
+pub(crate) use connection::{ChunkConnection, is_transient};
 pub(crate) use cursor::{Step, TableCursor};
 pub(crate) use partition_tree::{LocatedKey, reader_of, rows_through};
 pub(crate) use plan::Plan;

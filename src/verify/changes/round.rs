@@ -23,6 +23,7 @@ use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
 use crate::source::ReplicationSlot;
+use crate::source::incremental::ChunkConnection;
 use crate::source::tables::{CapturedTable, captured_tables};
 use crate::start::StartupFacts;
 use crate::verify::outbox::log_reading;
@@ -125,12 +126,22 @@ impl<'a, 'c> Round<'a, 'c> {
             let mut scratch = ScratchWriter::create()?;
             let mut lsns = Vec::new();
             let mut cells = Vec::new();
+            let mut connection = ChunkConnection::new();
             for (number, table) in (0..).zip(&mut self.tables) {
                 let hashes = &self.topics.hashes;
                 let on_row =
                     |row: &EncodedRow<'_>| scratch.push(&row.entry(number, hashes, &mut cells));
-                lsns.push(read_rows(table, &self.limits, &self.rows_read, on_row).await?);
+                let lsn = read_rows(
+                    &mut connection,
+                    table,
+                    &self.limits,
+                    &self.rows_read,
+                    on_row,
+                )
+                .await?;
+                lsns.push(lsn);
             }
+            connection.disconnect().await;
             Ok((scratch.finish()?, lsns))
         };
         let ((history, partitions), (rows, lsns)) = tokio::try_join!(history, rows)?;
@@ -219,17 +230,20 @@ impl<'a, 'c> Round<'a, 'c> {
         let topics = Arc::clone(&self.topics);
         let confirming = blocking(move || confirm_orphans(&topics, &tally.orphans));
         let mut reports = Vec::new();
+        let mut connection = ChunkConnection::new();
         for (number, found) in tally.tables.into_iter().enumerate() {
             let label = self.tables[number].unit.label().to_owned();
             let mut report = None;
             if extents[number].is_read && !regrouped.contains(&label) && !found.has_late_old_keys {
-                report = self.name_rows(number, found).await?;
+                report = self.name_rows(&mut connection, number, found).await?;
             }
             reports.push((label, report));
         }
+        connection.disconnect().await;
         let (orphans, partitions) = confirming.await?;
         // Retention may have removed some of them, instead of compaction.
         self.note_starts(&partitions, &mut extents);
+        let mut session: Option<Session> = None;
         for (number, (_, report)) in reports.iter_mut().enumerate() {
             let Some(report) = report else { continue };
             let starts = &extents[number].starts;
@@ -240,8 +254,12 @@ impl<'a, 'c> Round<'a, 'c> {
                 report.list_key(KeyStatus::Orphaned, &orphan.decoded_key);
             }
             if report.count(|it| it.needs_row() || it.is_difference()) > 0 {
+                let opened = match session.take() {
+                    Some(opened) => opened,
+                    None => self.comparison.session().await?,
+                };
                 let planner = Planner {
-                    session: &self.comparison.session().await?,
+                    session: session.insert(opened),
                     connector: &self.comparison.connector,
                     hashes: &self.topics.hashes,
                 };
@@ -265,6 +283,7 @@ impl<'a, 'c> Round<'a, 'c> {
     /// The scratch files have no keys, so a table with suspects is read again. `None` if it has changed.
     async fn name_rows(
         &mut self,
+        connection: &mut ChunkConnection,
         number: usize,
         found: TableTally,
     ) -> Result<Option<TableReport>, Failure> {
@@ -286,7 +305,7 @@ impl<'a, 'c> Round<'a, 'c> {
             return Ok(Some(report));
         }
         let hashes = &self.topics.hashes;
-        let reading = read_rows(table, &self.limits, &self.rows_read, |row| {
+        let reading = read_rows(connection, table, &self.limits, &self.rows_read, |row| {
             if let Some(&suspect) = found.suspects.get(&hashes.key(number as u32, row.key)) {
                 report.add_suspect(suspect, row.key, row.table_key());
                 if let (KeyStatus::Poison, Some(limit)) = (suspect.state, row.exceeded_limit) {

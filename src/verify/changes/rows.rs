@@ -14,7 +14,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::postgres::row::Tuple;
-use crate::source::incremental::{Plan, Step, TableCursor};
+use crate::source::incremental::{ChunkConnection, Plan, Step, TableCursor};
 
 /// A row, as [`read_rows`] passes it on.
 pub(super) struct EncodedRow<'a> {
@@ -64,6 +64,7 @@ impl EncodedRow<'_> {
 
 /// Returns an LSN after all changes that the rows show; `None` if the table's definition has changed.
 pub(super) async fn read_rows(
+    connection: &mut ChunkConnection,
     table: &mut ComparedTable<'_>,
     limits: &SizeLimits,
     rows_read: &AtomicU64,
@@ -74,7 +75,17 @@ pub(super) async fn read_rows(
     let parts = Vec::from_iter(first.chain(siblings.map(|it| (&it.plan, &mut it.encoder))));
     let mut latest = Lsn::MIN;
     for (plan, encoder) in parts {
-        match read_part(plan, encoder, &table.format, limits, rows_read, &mut on_row).await? {
+        match read_part(
+            connection,
+            plan,
+            encoder,
+            &table.format,
+            limits,
+            rows_read,
+            &mut on_row,
+        )
+        .await?
+        {
             Some(lsn) => latest = latest.max(lsn),
             None => return Ok(None),
         }
@@ -84,6 +95,7 @@ pub(super) async fn read_rows(
 
 /// [`read_rows`] for one of a unit's tables.
 async fn read_part(
+    connection: &mut ChunkConnection,
     plan: &Plan,
     encoder: &mut Encoder,
     format: &Format,
@@ -91,7 +103,7 @@ async fn read_part(
     rows_read: &AtomicU64,
     on_row: &mut impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
-    let mut cursor = TableCursor::new(plan);
+    let mut cursor = TableCursor::begin(plan, connection).await;
     let mut records = Vec::new();
     loop {
         let rows = match cursor.step().await? {

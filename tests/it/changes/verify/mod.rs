@@ -14,6 +14,7 @@ mod old_keys;
 mod partitions;
 mod procedure;
 mod scheduled;
+mod sessions;
 mod settings;
 mod topics;
 
