@@ -231,13 +231,30 @@ pub(super) fn repaired(sink: &SinkConnector) -> String {
     )
 }
 
-/// The statement that deletes an event from `inbox_waiting`.
-pub(super) fn remove_waiting(sink: &SinkConnector, event: &Event<'_>) -> String {
+/// The statements that delete events from `inbox_waiting`.
+///
+/// They first lock the aggregates, in the order of `inbox_accept_all`. Another task and `inbox_repair` lock an
+/// aggregate before its waiting events, so the opposite order could deadlock. `WHERE false` locks a row without
+/// writing it.
+pub(super) fn remove_waiting(sink: &SinkConnector, events: &[Event<'_>]) -> String {
+    let consumer = literal(&sink.name);
+    let mut keys = BTreeSet::new();
+    let mut deletes = Vec::new();
+    for event in events {
+        let key = literal(event.key.as_deref().unwrap_or_default());
+        deletes.push(format!(
+            "DELETE FROM inbox_waiting WHERE consumer = {consumer} AND event_id = {} AND aggregate = {key}",
+            literal(&event.id)
+        ));
+        keys.insert(key);
+    }
+    let keys: Vec<String> = keys.into_iter().collect();
     format!(
-        "DELETE FROM inbox_waiting WHERE consumer = {} AND event_id = {} AND aggregate = {};",
-        literal(&sink.name),
-        literal(&event.id),
-        literal(event.key.as_deref().unwrap_or_default()),
+        "INSERT INTO inbox_aggregate AS a (consumer, aggregate, version) \
+         SELECT {consumer}, key, 0 FROM unnest(ARRAY[{}]::text[]) AS keys (key) ORDER BY key \
+         ON CONFLICT (consumer, aggregate) DO UPDATE SET version = a.version WHERE false; {}",
+        keys.join(", "),
+        deletes.join("; ")
     )
 }
 

@@ -446,10 +446,7 @@ impl ReadModel {
         if events.is_empty() {
             return Ok(());
         }
-        let sql: String = events
-            .iter()
-            .map(|event| inbox::remove_waiting(&self.sink, event))
-            .collect();
+        let sql = inbox::remove_waiting(&self.sink, events);
         self.db.session().run(ATTEMPT, &sql).await
     }
 
