@@ -34,6 +34,9 @@ pub(in crate::sink) fn with_install_step(failure: Failure) -> Failure {
 /// A generous estimate of an event's JSON without its payload.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
+/// The size of a batch of [`repaired`]. It is small, because a rejected batch is retried key by key.
+const MAX_REPAIRED_EVENTS: usize = 200;
+
 /// Encodes events as the JSON parameter of `inbox_accept_all`. Digests are computed from the member
 /// `event`, so its format must never change. Values that only `apply.statement` needs are named
 /// like its parameters.
@@ -218,15 +221,22 @@ pub(super) fn identities<'e>(events: impl Iterator<Item = &'e Event<'e>>) -> Opt
 
 /// The query for one batch of waiting events that `inbox_repair` has made due or outdated. It
 /// returns their id, aggregate, version and content.
+///
+/// The later events of those aggregates count towards the batch's limits, because its transaction releases them
+/// too. A plan that sorts would read all waiting events for each batch.
 pub(super) fn repaired(sink: &SinkConnector) -> String {
     format!(
-        "SELECT event_id, aggregate, version, event FROM (SELECT *, sum(octet_length(event::text)) OVER \
+        "SET LOCAL enable_sort = off; \
+         SELECT event_id, aggregate, version, event FROM (SELECT *, sum(octet_length(event::text)) OVER \
          (ORDER BY aggregate, version ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS earlier FROM \
-         (SELECT event_id, aggregate, version, event FROM inbox_waiting w WHERE consumer = {} AND version - 1 <= \
+         (SELECT * FROM (SELECT event_id, aggregate, version, event, \
+         min(version) OVER (PARTITION BY aggregate ORDER BY version) AS lowest, \
          (SELECT version FROM inbox_aggregate a WHERE (a.consumer, a.aggregate) = (w.consumer, w.aggregate)) \
-         ORDER BY aggregate, version LIMIT 200) due) sized \
-         WHERE coalesce(earlier, 0) < {} ORDER BY aggregate, version",
+         AS reached FROM inbox_waiting w WHERE consumer = {}) waiting \
+         WHERE lowest - 1 <= reached ORDER BY aggregate, version LIMIT {}) batch) sized \
+         WHERE version - 1 <= reached AND coalesce(earlier, 0) < {} ORDER BY aggregate, version",
         literal(&sink.name),
+        sink.batch_size.min(MAX_REPAIRED_EVENTS),
         crate::sink::consume::assignment::BATCH_BYTES
     )
 }

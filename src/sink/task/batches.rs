@@ -12,6 +12,7 @@ use crate::common::error::{Class, Failure};
 use crate::config::{SinkConnector, Versions};
 use crate::deadletter::Cause;
 use crate::outbound::traces;
+use crate::postgres::is_refusal;
 use crate::sink::apply::bisector::BatchBisector;
 use crate::sink::apply::read_model::{Applied, Rejection};
 use crate::sink::apply::waiting;
@@ -334,8 +335,8 @@ impl Task {
         }
     }
 
-    /// Passes events that waited for a repaired aggregate through the inbox again. The owner of partition 0
-    /// does this for all tasks.
+    /// Passes one batch of the events that waited for a repaired aggregate through the inbox again. The owner
+    /// of partition 0 does this for all tasks.
     pub(super) fn release_repaired(&mut self, assignment: &Assignment<'_>) -> Result<(), Failure> {
         let first = assignment
             .checkpoints()
@@ -344,53 +345,79 @@ impl Task {
         else {
             return Ok(());
         };
-        if waiting::keeps_originals(&self.context.sink) {
-            self.block_on(waiting::delete_released(
-                self.read_model()?.db(),
-                &self.context.sink,
-            ))?;
+        let read_model = self.read_model()?;
+        let due = self.block_on(read_model.repaired(topic))?;
+        if due.is_empty() {
+            // This reads all originals, so it does not run for each batch.
+            if waiting::keeps_originals(&self.context.sink) {
+                self.block_on(waiting::delete_released(
+                    read_model.db(),
+                    &self.context.sink,
+                ))?;
+            }
+            return Ok(());
         }
-        for event in self.block_on(self.read_model()?.repaired(topic))? {
-            let mut events = vec![&event];
-            let mut removed = vec![event.clone()];
-            let mut changes = OffsetChanges::default();
-            loop {
-                let rejection =
-                    match self.block_on(self.read_model()?.apply(&changes, &events, &removed)) {
-                        Ok(applied) => break self.record_metrics(&events, &[], &applied),
-                        Err(it) if it.failure.class() != Class::Poison || events.is_empty() => {
-                            return Err(it.failure);
-                        }
-                        Err(rejection) => rejection,
-                    };
-                // The inbox does not keep the offset of a waiting event.
-                let origin = Origin {
-                    topic,
-                    partition: -1,
-                    offset: -1,
-                    time_ms: None,
-                };
-                let rejected = rejection.waited.as_deref().unwrap_or(&event);
-                let key = rejected.key.as_deref();
-                let key = key.filter(|_| blocks::is_enabled(&self.context.sink));
-                let letter = RejectedEvent {
-                    content: LetterContent::WaitingEvent(rejected),
-                    origin,
-                    id: &rejected.id,
-                    cause: Cause::Poison,
-                    reason: &rejection.failure.to_string(),
-                    aggregate: key.map(|key| Aggregate::of(key.as_bytes())),
-                };
-                let block = self.reject(&rejection.failure, letter)?;
-                changes.blocks.add.extend(block);
-                match rejection.waited {
-                    Some(waited) => removed.push(*waited),
-                    None => events.clear(),
+        let events: Vec<&Event<'_>> = due.iter().collect();
+        let changes = OffsetChanges::default();
+        let outcome = self.block_on(read_model.apply(&changes, &events, &due));
+        match outcome {
+            Ok(applied) => self.record_metrics(&events, &[], &applied),
+            // Single events also avoid a deadlock or a timeout that the size of the batch has caused.
+            Err(rejection)
+                if rejection.failure.class() == Class::Poison || is_refusal(&rejection.failure) =>
+            {
+                for event in &due {
+                    self.release_alone(topic, event)?;
                 }
             }
-            // More events may be due, so check again immediately.
-            self.check_timer.next = Instant::now();
+            Err(rejection) => return Err(rejection.failure),
         }
+        // More events may be due, so check again immediately.
+        self.check_timer.next = Instant::now();
         Ok(())
+    }
+
+    /// Applies a waiting event, and those that it releases, in one transaction without the poison ones.
+    fn release_alone(&mut self, topic: &str, event: &Event<'static>) -> Result<(), Failure> {
+        let mut events = vec![event];
+        let mut removed = vec![event.clone()];
+        let mut changes = OffsetChanges::default();
+        loop {
+            let rejection =
+                match self.block_on(self.read_model()?.apply(&changes, &events, &removed)) {
+                    Ok(applied) => {
+                        self.record_metrics(&events, &[], &applied);
+                        return Ok(());
+                    }
+                    Err(it) if it.failure.class() != Class::Poison || events.is_empty() => {
+                        return Err(it.failure);
+                    }
+                    Err(rejection) => rejection,
+                };
+            // The inbox does not keep the offset of a waiting event.
+            let origin = Origin {
+                topic,
+                partition: -1,
+                offset: -1,
+                time_ms: None,
+            };
+            let rejected = rejection.waited.as_deref().unwrap_or(event);
+            let key = rejected.key.as_deref();
+            let key = key.filter(|_| blocks::is_enabled(&self.context.sink));
+            let letter = RejectedEvent {
+                content: LetterContent::WaitingEvent(rejected),
+                origin,
+                id: &rejected.id,
+                cause: Cause::Poison,
+                reason: &rejection.failure.to_string(),
+                aggregate: key.map(|key| Aggregate::of(key.as_bytes())),
+            };
+            let block = self.reject(&rejection.failure, letter)?;
+            changes.blocks.add.extend(block);
+            match rejection.waited {
+                Some(waited) => removed.push(*waited),
+                None => events.clear(),
+            }
+        }
     }
 }

@@ -207,7 +207,12 @@ impl Task {
         }
         self.start_unresolved(assignment)?;
         self.limit_merged_topics(assignment)?;
-        assignment.fill(self.batch_limit, POLL_TIMEOUT)?;
+        // Each check applies one batch of repaired events, so a quiet topic must not delay the next check.
+        let until_check = self
+            .check_timer
+            .next
+            .saturating_duration_since(Instant::now());
+        assignment.fill(self.batch_limit, POLL_TIMEOUT.min(until_check))?;
         if self.context.control.is_paused() {
             return Ok(());
         }

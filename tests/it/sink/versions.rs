@@ -1,6 +1,6 @@
 //! `apply.versions`: events take effect in the order of their versions.
 
-use crate::sink::{VERSIONED_EFFECT, Writer, scene, sink};
+use crate::sink::{VERSIONED_EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::command::run_files;
 use crate::support::{Scene, Walpost, consumer, wait};
 
@@ -95,6 +95,67 @@ fn a_refused_event_that_had_waited_is_a_dead_letter_by_itself() {
     writer.send("A2b", "A", 2, OK);
     writer.flush();
     expect(&mut scene, "A", &[1, 2, 3]);
+    walpost.stop();
+}
+
+#[test]
+fn a_repair_of_many_keys_is_applied_in_batches_that_isolate_rejected_events() {
+    let mut scene = scene("batches");
+    scene.sql("alter table effect add constraint known check (status <> 'LOST')");
+    let (writer, worker) = (Writer::new(&scene, 1), scene.worker());
+    for number in 1..=400 {
+        let key = format!("K{number:03}");
+        for version in [3, 2] {
+            let value = match (number, version) {
+                (350, 2) | (360, 3) => r#"{"status": "LOST"}"#,
+                _ => OK,
+            };
+            writer.send(&format!("{key}v{version}"), &key, version, value);
+        }
+    }
+    writer.flush();
+    let letters = format!("{}-letters", scene.name);
+    let connector = sink(&scene, VERSIONED_EFFECT)
+        .set("apply.versions", "delta")
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.name", &letters)
+        .set("errors.deadletterqueue.order", "none");
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    let waiting = "select count(*) from inbox_waiting";
+    wait::until("all wait", wait::SOON, || {
+        scene.number(waiting) == Some(800)
+    });
+    walpost.stop();
+    scene.sql("select inbox_repair(consumer, aggregate, 0, 1) from inbox_aggregate");
+
+    // Like another task, this session has one aggregate, and then needs waiting events and later aggregates.
+    let mut other = scene.connect();
+    other
+        .batch_execute("begin; select from inbox_aggregate where aggregate = 'K050' for update")
+        .unwrap();
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing("dead-letter topic");
+    scene.wait_blocked(1);
+    other
+        .batch_execute(
+            "select from inbox_waiting where aggregate >= 'K050' for update nowait;
+             select from inbox_aggregate where aggregate > 'K050' for update nowait;
+             commit",
+        )
+        .unwrap();
+
+    expect_effects(&mut scene, 797);
+    let transactions = "select count(distinct xmin::text) from effect where key <= 'K300'";
+    assert_eq!(scene.number(transactions), Some(3), "200 events in each");
+    let reordered = "select count(*) from effect a join effect b using (key)
+                     where a.version < b.version and a.place > b.place";
+    assert_eq!(scene.number(reordered), Some(0));
+    assert!(versions(&mut scene, "K350").is_empty());
+    assert_eq!(versions(&mut scene, "K360"), [2]);
+    assert_eq!(scene.number(waiting), Some(1), "version 3 of K350");
+    let found = consumer::read(&scene.kafka.bootstrap(), &[&letters]);
+    let mut ids: Vec<_> = found.iter().map(|letter| letter.header("id")).collect();
+    ids.sort_unstable();
+    assert_eq!(ids, [Some("K350v2"), Some("K360v3")]);
     walpost.stop();
 }
 
