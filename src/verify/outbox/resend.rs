@@ -1,6 +1,7 @@
 //! Finds the rows that `walpost resend` names, and decides whether they may be published again.
 //!
-//! Keys and topics are those of the routed records. Kafka is read from the time of the oldest named row on.
+//! Keys and topics are those of the routed records. Kafka is read from the time of the oldest named row on, in all
+//! partitions: a key's later event is in another one if the topic has grown or the partitioner has changed.
 //!
 //! Nothing is published if an id has no row within the publication's row filter, or several; if an event is
 //! pending, dropped by a transform, dead-lettered, blocked by a dead letter, or poison; or if the slot has a gap.
@@ -8,16 +9,17 @@
 //! later record.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 use uuid::Uuid;
 
-use super::absent::{find_absent, has_missed_topic};
+use super::absent::has_missed_topic;
 use super::computed::read_bound;
 use super::decision::{Evidence, Precedence, Rules, TableRules};
 use super::evidence::gather_evidence;
 use super::fingerprints::Fingerprints;
 use super::rows::{Routed, Row, TableRow};
-use super::{Comparison, RowState, blocked_aggregates, no_table};
+use super::{Comparison, RowState, SCAN_MARGIN_MS, blocked_aggregates, no_table};
 use crate::common::error::Failure;
 use crate::offset::Horizon;
 use crate::records::Item;
@@ -81,7 +83,9 @@ pub(crate) async fn plan_resend(
         rules.scans_once = true;
         tables.push(rules);
     }
-    let (absent, evidence) = read_topics(comparison, &rows, &tables).await?;
+    let (absent, evidence) = read_topics(comparison, &rows, &tables, pending).await?;
+    let records_read = comparison.topics.progress.load(Relaxed);
+    tracing::debug!(records_read, "searched the topics of the named events");
     let blocked = blocked_rows(comparison).await?;
     let mut rows_of_key: HashMap<u64, usize> = HashMap::new();
     for (row, _) in &rows {
@@ -156,32 +160,66 @@ fn canonical(id: &str) -> String {
     Uuid::try_parse(id).map_or_else(|_| id.to_owned(), |uuid| uuid.to_string())
 }
 
-/// Which records of `rows` Kafka lacks, and the evidence about the topics and keys of all of them.
+/// Which records of the `pending` rows Kafka lacks, and the evidence about the topics and keys of all `rows`.
 async fn read_topics(
     comparison: &mut Comparison,
     rows: &[(Row, String)],
     tables: &[TableRules],
+    pending: &PendingRows,
 ) -> Result<(Fingerprints, Evidence), Failure> {
+    let rows: Vec<&Row> = rows.iter().map(|(row, _)| row).collect();
+    let all = fingerprints(&rows);
+    let names = comparison.router.topic_names().to_vec();
+    loop {
+        comparison.topics.find_partitions(&names).await?;
+        if !has_missed_topic(comparison, &all, tables).await? {
+            break;
+        }
+    }
+    // An event that the stream has passed is resent whether Kafka has it or not, so it needs no search.
+    let mut maybe_pending = rows.clone();
+    maybe_pending.retain(|row| pending.contains(row));
+    let mut absent = fingerprints(&maybe_pending);
+    if !absent.is_empty() {
+        let from_ms = scan_start_ms(&maybe_pending, tables);
+        comparison.topics.earliest_column_ms = Some(comparison.router.earliest_timestamp_ms());
+        absent = comparison
+            .topics
+            .find_absent(names, from_ms, absent)
+            .await?;
+    }
+    // The search for the keys starts there.
+    comparison.topics.last_start_ms = scan_start_ms(&rows, tables);
     let rules = Rules {
         publishes: true,
         ..Rules::default()
     };
-    let absent = loop {
-        let (_, absent) = find_absent(comparison, tables, &rules).await?;
-        if !has_missed_topic(comparison, &absent, tables).await? {
-            break absent;
-        }
-    };
-    let mut all = Fingerprints::default();
-    for record in rows.iter().filter_map(|(row, _)| row.record()) {
-        record.fingerprints().for_each(|it| all.add(it));
-    }
-    all.sort();
     let (mut evidence, mut keys) =
         gather_evidence(comparison, &all, tables, &rules, |_| true).await?;
     // A comparison that publishes reads all keys in one round.
     keys.read_next(comparison, &mut evidence).await?;
     Ok((absent, evidence))
+}
+
+fn fingerprints(rows: &[&Row]) -> Fingerprints {
+    let mut fingerprints = Fingerprints::default();
+    for record in rows.iter().filter_map(|row| row.record()) {
+        for fingerprint in record.fingerprints() {
+            fingerprints.add(fingerprint);
+        }
+    }
+    fingerprints.sort();
+    fingerprints
+}
+
+/// A time before all records of `rows`. `None` is the start of the topics.
+fn scan_start_ms(rows: &[&Row], tables: &[TableRules]) -> Option<i64> {
+    rows.iter()
+        .filter(|row| row.record().is_some())
+        .map(|row| tables[row.table].earliest_record_ms(row))
+        .min()
+        .flatten()
+        .map(|ms| ms.saturating_sub(SCAN_MARGIN_MS))
 }
 
 /// The selected rows whose aggregates wait behind a pending dead-letter record.

@@ -108,6 +108,18 @@ impl Topics {
         scan.await.map(drop)
     }
 
+    /// Prepares [`Topics::describe`] as a scan does, without reading a record.
+    pub(super) async fn find_partitions(&mut self, topics: &[String]) -> Result<(), Failure> {
+        let asked = topics.to_vec();
+        let nothing = ScanStart::Time(i64::MAX);
+        let scan =
+            self.blocking(move |reader, cancel| reader.scan(&asked, &nothing, cancel, |_| {}));
+        let scanned = scan.await?;
+        self.note_existing(topics, &scanned)?;
+        self.scanned = scanned;
+        Ok(())
+    }
+
     /// Reads `topics` from the server's time `from_ms` on, and marks the `expected` fingerprints
     /// that they have as seen. Also collects the ids of unexpected records with timestamps from
     /// `unmatched_from_ms` on.

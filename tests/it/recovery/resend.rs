@@ -2,7 +2,8 @@
 
 use serde_json::json;
 
-use crate::support::command::{Finished, run};
+use crate::sink::Writer;
+use crate::support::command::{Finished, run_with};
 use crate::support::connector::write_files;
 use crate::support::consumer::numbers;
 use crate::support::outbox::Outbox;
@@ -28,7 +29,25 @@ fn resend(outbox: &Outbox, ids: &[&str]) -> Finished {
     words.extend(files.iter().map(String::as_str));
     words.push("--id");
     words.extend(ids);
-    run(&words)
+    run_with(
+        &words,
+        &[("WALPOST_LOG", "info,walpost::verify::outbox::resend=debug")],
+    )
+}
+
+#[test]
+fn a_delivered_event_costs_one_read_which_finds_its_key_in_any_partition() {
+    let mut outbox = numbered("delete");
+    outbox.deliver(1..=3);
+    outbox.scene.kafka.grow_topic(&outbox.topic(), 2);
+    let records = outbox.scene.records("order");
+    let writer = Writer::to(&outbox.scene, "order");
+    writer.raw(&[("id", b"later")], |record| {
+        record.key(records[0].key_text()).payload("{}").partition(1)
+    });
+    resend(&outbox, &["1"])
+        .expect(0)
+        .says(&["records_read=4", "behind a later event of its key: 1"]);
 }
 
 #[test]
