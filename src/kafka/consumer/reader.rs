@@ -91,9 +91,22 @@ impl TopicReader {
         let attempt = describe_attempt(&topics);
         check_cancelled(cancel, &attempt)?;
         let partitions = self.readable_partitions(&topics, &attempt)?;
+        self.scan_partitions(&partitions, start, cancel, on_record)
+    }
+
+    /// As [`TopicReader::scan`], for partitions that are known to exist and to be readable.
+    pub(crate) fn scan_partitions(
+        &self,
+        partitions: &[TopicPartition],
+        start: &ScanStart,
+        cancel: &CancellationToken,
+        on_record: impl FnMut(&BorrowedMessage<'_>),
+    ) -> Result<Vec<ScannedPartition>, Failure> {
+        let topics = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+        let attempt = describe_attempt(&topics);
         let list = |at| {
             check_cancelled(cancel, &attempt)?;
-            self.list(&partitions, at, &attempt)
+            self.list(partitions, at, &attempt)
         };
         let ends = list(Offset::End)?;
         let (mut starts, given) = match start {

@@ -209,6 +209,41 @@ impl Topics {
         Ok(state)
     }
 
+    /// As [`Topics::read`], but only in the partitions that `placements` stand for: each is a topic and a number
+    /// modulo its partition count. What this does not find may be in another partition. A topic with one partition
+    /// is left out, so that a search of all partitions does not merely repeat this one.
+    pub(super) async fn read_partitions<T: Send + 'static>(
+        &self,
+        placements: Vec<(String, u32)>,
+        from_ms: Option<i64>,
+        mut state: T,
+        visit: impl Fn(&mut T, &BorrowedMessage<'_>, &str, Fingerprint) + Send + 'static,
+    ) -> Result<T, Failure> {
+        let start = self.start_at(from_ms);
+        let id_header = self.id_header.clone();
+        let progress = Arc::clone(&self.progress);
+        let scan = self.blocking(move |reader, cancel| {
+            let mut partitions = Vec::new();
+            for (topic, number) in placements {
+                let count = reader.readable_partition_count(&topic)?;
+                let partition = (topic, (number as usize % count.max(1)) as i32);
+                if count > 1 && !partitions.contains(&partition) {
+                    partitions.push(partition);
+                }
+            }
+            reader.scan_partitions(&partitions, &start, cancel, |record| {
+                progress.fetch_add(1, Relaxed);
+                if let Some(id) = event_id(record, &id_header) {
+                    let fingerprint =
+                        Fingerprint::of(record.topic(), &id, record.key(), record.payload());
+                    visit(&mut state, record, &id, fingerprint);
+                }
+            })?;
+            Ok(state)
+        });
+        scan.await
+    }
+
     /// Whether Kafka timestamps are no earlier than the commits of their rows, which holds unless a
     /// column sets the timestamps.
     pub(super) fn dates_records(&self) -> bool {

@@ -141,6 +141,44 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
 }
 
 #[test]
+fn other_partitions_are_searched_for_a_sink_or_if_that_of_the_key_lacks_the_event() {
+    let mut outbox = Outbox::new("locate");
+    outbox.scene.sql(&file("inbox.sql"));
+    outbox.scene.sql(VIEW);
+    let topic = outbox.topic();
+    outbox.scene.kafka.create_topic(&topic, 2, &[]);
+    outbox.deliver(1..=1);
+    let id = id_of(&mut outbox, 1);
+    let records = outbox.scene.records("order");
+    let own = records[0].partition;
+    let other = 1 - own;
+    let writer = Writer::to(&outbox.scene, "order");
+    writer.raw(&[("id", id.as_bytes())], |copy| {
+        copy.key(records[0].key_text())
+            .payload("{}")
+            .partition(other)
+    });
+    let partitions = |sinks: &[&Connector], option: &str, value: &str| {
+        let events = locate(&outbox, sinks, option, value);
+        assert_eq!(column(&events, "/state"), "published");
+        let mut partitions: Vec<i32> = events[0]["records"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|record| record["partition"].as_i64().unwrap() as i32)
+            .collect();
+        partitions.sort_unstable();
+        partitions
+    };
+    assert_eq!(partitions(&[], "--id", &id), [own]);
+    assert_eq!(partitions(&[], "--key", "k1"), [0, 1]);
+    let view = sink(&outbox.scene, EFFECT).set("topics", &topic);
+    assert_eq!(partitions(&[&view], "--id", &id), [0, 1]);
+    outbox.scene.kafka.delete_records(&topic, own, -1);
+    assert_eq!(partitions(&[], "--id", &id), [other]);
+}
+
+#[test]
 fn an_expired_record_is_unknown() {
     let mut outbox = Outbox::new("locate");
     outbox.deliver(1..=1);

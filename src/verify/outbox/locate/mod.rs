@@ -298,8 +298,8 @@ impl<'a> Locator<'a> {
     }
 
     /// Returns the delivery state of each of `rows`, and the Kafka records with the requested id or
-    /// key. The search widens only while a state is in doubt: recent records if `tails_first`, then
-    /// whole topics, then all rows as `verify --all` does.
+    /// key. The search widens only while a state is in doubt: if `tails_first`, recent records of the
+    /// keys' partitions and then of all; then whole topics, then all rows as `verify --all` does.
     async fn find_rows(
         &mut self,
         request: &LocateRequest<'_>,
@@ -331,6 +331,15 @@ impl<'a> Locator<'a> {
             .flatten()
             .filter(|_| tails_first)
             .map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
+        // A sink's state depends on every copy of an event, and a grown topic has copies in other partitions.
+        if tails_first
+            && request.subscriptions.is_empty()
+            && let Some(records) = self
+                .search_key_partitions(request.query, rows, from_ms)
+                .await?
+        {
+            return Ok((vec![RowState::Published; rows.len()], records));
+        }
         let in_doubt = |state: &RowState| matches!(state, RowState::Missing | RowState::Unknown);
         let records = loop {
             let records = self
@@ -364,20 +373,52 @@ impl<'a> Locator<'a> {
         topics: Vec<String>,
         from_ms: Option<i64>,
     ) -> Result<Records, Failure> {
-        let expected = rows
-            .iter()
-            .flat_map(|(row, _)| fingerprints_of(row))
-            .collect();
-        let search = RecordSearch::new(&self.comparison.connector, query, expected);
+        let search = self.record_search(query, rows);
         let search = self
             .comparison
             .topics
             .read(topics, from_ms, search, RecordSearch::visit);
-        let mut records = Records::new();
-        for found in search.await?.finish()? {
-            records.entry(found.fingerprint).or_default().push(found);
-        }
-        Ok(records)
+        by_fingerprint(search.await?)
+    }
+
+    /// The records in the partitions to which `rows` are routed today. `None` unless every row has one there.
+    async fn search_key_partitions(
+        &mut self,
+        query: &EventQuery,
+        rows: &[(Row, String)],
+        from_ms: Option<i64>,
+    ) -> Result<Option<Records>, Failure> {
+        let names = self.comparison.router.topic_names();
+        let placements: Option<Vec<(String, u32)>> = rows
+            .iter()
+            .map(|(row, _)| {
+                let record = row.record()?;
+                Some((names[record.topic].clone(), record.partition?))
+            })
+            .collect();
+        let Some(placements) = placements else {
+            return Ok(None);
+        };
+        let search = self.record_search(query, rows);
+        let search = self.comparison.topics.read_partitions(
+            placements,
+            from_ms,
+            search,
+            RecordSearch::visit,
+        );
+        let records = by_fingerprint(search.await?)?;
+        let has_all = rows.iter().all(|(row, _)| {
+            fingerprints_of(row).any(|fingerprint| records.contains_key(&fingerprint))
+        });
+        Ok(has_all.then_some(records))
+    }
+
+    fn record_search(&self, query: &EventQuery, rows: &[(Row, String)]) -> RecordSearch {
+        let expected = rows
+            .iter()
+            .flat_map(|(row, _)| fingerprints_of(row))
+            .collect();
+        RecordSearch::new(&self.comparison.connector, query, expected)
     }
 
     async fn states(
@@ -440,6 +481,14 @@ impl<'a> Locator<'a> {
         events.reverse();
         Ok(events)
     }
+}
+
+fn by_fingerprint(search: RecordSearch) -> Result<Records, Failure> {
+    let mut records = Records::new();
+    for found in search.finish()? {
+        records.entry(found.fingerprint).or_default().push(found);
+    }
+    Ok(records)
 }
 
 fn fingerprints_of(row: &Row) -> impl Iterator<Item = Fingerprint> {
