@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::sink::Writer;
-use crate::support::command::{Finished, run_with};
+use crate::support::command::{Finished, run, run_with};
 use crate::support::connector::write_files;
 use crate::support::consumer::numbers;
 use crate::support::outbox::Outbox;
@@ -29,10 +29,7 @@ fn resend(outbox: &Outbox, ids: &[&str]) -> Finished {
     words.extend(files.iter().map(String::as_str));
     words.push("--id");
     words.extend(ids);
-    run_with(
-        &words,
-        &[("WALPOST_LOG", "info,walpost::verify::outbox::resend=debug")],
-    )
+    run(&words)
 }
 
 #[test]
@@ -42,10 +39,14 @@ fn a_delivered_event_costs_one_read_which_finds_its_key_in_any_partition() {
     outbox.scene.kafka.grow_topic(&outbox.topic(), 2);
     let records = outbox.scene.records("order");
     let writer = Writer::to(&outbox.scene, "order");
-    writer.raw(&[("id", b"later")], |record| {
+    writer.raw(&[("id", "later".as_bytes())], |record| {
         record.key(records[0].key_text()).payload("{}").partition(1)
     });
-    resend(&outbox, &["1"])
+    let files = write_files(&outbox.worker, &[&outbox.connector]);
+    let mut words = vec!["resend"];
+    words.extend(files.iter().map(String::as_str));
+    words.extend(["--id", "1"]);
+    run_with(&words, &[("WALPOST_LOG", "info,walpost::verify=debug")])
         .expect(0)
         .says(&["records_read=4", "behind a later event of its key: 1"]);
 }
