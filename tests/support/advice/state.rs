@@ -33,7 +33,9 @@ pub(crate) fn settle(
     while walpost.is_running() {
         let is_passed = sentinel.is_passed(client) == Some(true);
         let status = http::get(port, "/status").map_or(Value::Null, |answer| answer.json());
-        if let Some(stopped) = stop(&status, taken) {
+        if !is_exiting(&status)
+            && let Some(stopped) = stop(&status, taken)
+        {
             return Ok(stopped);
         }
         if status["connectors"][0]["state"] == "streaming" {
@@ -76,6 +78,14 @@ pub(crate) fn wait_for_disconnect(client: &mut Client) {
     wait::until("walpost's sessions end", wait::SOON, || {
         client.query_one(query, &[]).unwrap().get(0)
     });
+}
+
+/// A configuration error of its only connector ends a process, whose status offers a restart until then.
+fn is_exiting(status: &Value) -> bool {
+    matches!(
+        list(&status["connectors"]),
+        [only] if only["state"] == "failed" && only["last_error"]["class"] == "config"
+    )
 }
 
 fn stop(status: &Value, taken: &[Step]) -> Option<State> {
