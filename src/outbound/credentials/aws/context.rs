@@ -65,11 +65,16 @@ pub(super) fn context() -> Result<Context, Failure> {
         .with_crypto(Crypto::Standard))
 }
 
-/// `context` with `config` as its config file, of which the default profile is selected.
+/// `context` with `config` as its config file, of which the default profile is selected. It has no credentials
+/// file, because reqsign would parse that by its own rules.
 pub(super) fn with_config(context: &Context, config: String) -> Context {
     let mut envs = context.env_vars();
     envs.remove("AWS_PROFILE");
     envs.insert("AWS_CONFIG_FILE".to_owned(), PARSED_CONFIG.to_owned());
+    envs.insert(
+        "AWS_SHARED_CREDENTIALS_FILE".to_owned(),
+        "/dev/null".to_owned(),
+    );
     let home_dir = context.home_dir();
     context
         .clone()

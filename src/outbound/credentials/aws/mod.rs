@@ -28,7 +28,7 @@ use super::cache::{Cache, Lease, RETRY_INTERVAL};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::Secret;
-use context::{context, failure};
+use context::{context, failure, with_config};
 use profile::{Profiles, selected};
 
 /// The longest that MSK and RDS accept a token.
@@ -304,7 +304,7 @@ fn environment_region(context: &Context) -> Option<String> {
 fn sts_context(context: &Context) -> Context {
     match Profiles::read(context) {
         Ok(profiles) => profiles.context_for(context, &profiles.get(&selected(context, None))),
-        Err(_) => context.clone(),
+        Err(_) => with_config(context, String::new()),
     }
 }
 
