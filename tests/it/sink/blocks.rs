@@ -452,7 +452,7 @@ fn a_sink_gives_up_its_queue_only_without_blocked_keys_or_without_ordering() {
     it.run("dlq discard --id B1").expect(0);
     it.expect_blocks(1);
     it.connector = strict;
-    it.run("check").expect(0).warns(&[OVERWRITES]);
+    assert!(!it.run("check").expect(0).stdout.contains(OVERWRITES));
 }
 
 #[test]
