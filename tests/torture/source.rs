@@ -404,7 +404,10 @@ impl Act for Source {
         let goal = &self.goal;
         if confirmed > goal.position {
             return if self.marks {
-                marking::all_marked(&mut self.stage)
+                marking::all_marked(&mut self.stage).map_err(|unmarked| {
+                    let missing = self.checker.missing(&goal.committed).join("; ");
+                    format!("{unmarked}; not in Kafka: {missing}")
+                })
             } else {
                 Ok(())
             };
