@@ -153,7 +153,9 @@ impl OutboxReader {
     ) -> Result<Self, Failure> {
         const ATTEMPT: &str = "take a snapshot";
         let mut snapshot = SnapshotReader::begin(db, snapshot_name, at).await?;
-        let sql = "SET LOCAL jit = off; SELECT txid_snapshot_xmax(txid_current_snapshot()) AS xmax, \
+        // In the snapshot that a new slot exports, `xmin` can exceed `xmax`, and all ids below it are visible.
+        let sql = "SET LOCAL jit = off; SELECT greatest(txid_snapshot_xmin(txid_current_snapshot()), \
+                     txid_snapshot_xmax(txid_current_snapshot())) AS xmax, \
                    floor(extract(epoch FROM now()) * 1000) AS time_ms, \
                    current_setting('track_commit_timestamp') = 'on' AS has_commit_times, \
                    pg_size_bytes(current_setting('shared_buffers')) / current_setting('block_size')::int \
