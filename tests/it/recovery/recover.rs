@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use postgres::Client;
+
 use crate::postgres::failover::wait_replayed;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::pause::{Pause, Pauses};
@@ -94,6 +96,65 @@ fn a_transaction_that_was_open_at_the_horizon_is_recovered() {
     slow.batch_execute("commit").unwrap();
     recover_and_stream(&mut outbox, "slot_missing", 4);
     outbox.assert_exactly(1..=4);
+}
+
+/// Gives the client's open transaction an id, and returns that.
+fn assign_xid(client: &mut Client) -> i64 {
+    client
+        .query_one("select txid_current()", &[])
+        .unwrap()
+        .get(0)
+}
+
+/// Waits until the creation of a slot waits for the transaction `xid`.
+#[track_caller]
+fn wait_until_awaited(outbox: &mut Outbox, xid: i64) {
+    let waiting = format!(
+        "select count(*) from pg_locks where not granted and transactionid::text = '{xid}'"
+    );
+    wait::until("the slot waits for the transaction", wait::SOON, || {
+        outbox.scene.number(&waiting) == Some(1)
+    });
+}
+
+/// The slot's creation waits for `first` and then for `second`, and ends while `third` is open. Its snapshot takes
+/// `xmax` from `second` and `xmin` from `third`, so it sees the savepoint of `first` although that is not below `xmax`.
+#[test]
+fn a_savepoint_beyond_the_xmax_of_the_new_slot_is_recovered() {
+    // Any other commit would raise `xmax`.
+    let postgres = Postgres::private(&[("autovacuum", "off")]);
+    let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
+    let [mut first, mut second, mut third] = [(); 3].map(|()| outbox.scene.connect());
+    let mut walpost = outbox.start();
+    // The time of its rows precedes the expired records, so only their transaction id shows that they are new.
+    first.batch_execute("begin").unwrap();
+    outbox.insert(1..=3);
+    outbox.catch_up();
+    walpost.stop();
+    outbox.expire();
+    outbox.scene.drop_slot();
+
+    let first_xid = assign_xid(&mut first);
+    let mut walpost = outbox.spawn();
+    wait_until_awaited(&mut outbox, first_xid);
+    second.batch_execute("begin").unwrap();
+    let second_xid = assign_xid(&mut second);
+    let in_savepoint = format!("savepoint s; {}; commit", insert("outbox", 4..=6));
+    first.batch_execute(&in_savepoint).unwrap();
+    wait_until_awaited(&mut outbox, second_xid);
+    third.batch_execute("begin").unwrap();
+    let third_xid = assign_xid(&mut third);
+    assert_eq!(third_xid, second_xid + 2, "only the savepoint is between");
+    second.batch_execute("commit").unwrap();
+    wait::until("the slot is created", wait::SOON, || {
+        outbox.scene.confirmed().is_some()
+    });
+    third.batch_execute(&insert("outbox", [7])).unwrap();
+    third.batch_execute("commit").unwrap();
+
+    walpost.wait_log("\"message\":\"recovered\"");
+    outbox.catch_up();
+    outbox.assert_exactly(4..=7);
 }
 
 #[test]
