@@ -11,7 +11,7 @@ use crate::common::xid::FullXid;
 use crate::postgres::row::OwnedTuple;
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
 use crate::source::slot::replication::first;
-use crate::source::snapshot::{SnapshotProgress, SnapshotReader, Step};
+use crate::source::snapshot::{FIRST_UNSEEN_XID, SnapshotProgress, SnapshotReader, Step};
 
 pub(crate) struct ChangeSnapshot {
     reader: SnapshotReader,
@@ -44,8 +44,8 @@ impl ChangeSnapshot {
     /// For a `reader` that has not read anything.
     pub(crate) async fn new(mut reader: SnapshotReader) -> Result<Self, Failure> {
         // `txid_current()` would assign an id, which a standby cannot.
-        let sql = "SELECT txid_snapshot_xmax(txid_current_snapshot()) - 1";
-        let rows = reader.query("begin the snapshot", sql).await?;
+        let sql = format!("SELECT {FIRST_UNSEEN_XID} - 1");
+        let rows = reader.query("begin the snapshot", &sql).await?;
         let xid = first(&rows, 0).and_then(|xid| xid.parse().ok());
         Ok(Self {
             reader,

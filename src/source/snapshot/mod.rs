@@ -40,6 +40,14 @@ use projection::Projection;
 use slot_rows::SlotRows;
 use sorted_reads::SortedRead;
 
+/// SQL for the id from which on the current snapshot sees no transaction.
+///
+/// That is `xmax`, except in the snapshot that a new slot exports. Its `xmax` ignores the transactions that were open
+/// when the slot's creation began, including the savepoints that they set later, which have newer ids. Its `xmin` is
+/// the oldest id that was open at the end, so it can exceed `xmax`, and the rows of those savepoints lie in between.
+pub(super) const FIRST_UNSEEN_XID: &str = "greatest(txid_snapshot_xmin(txid_current_snapshot()), \
+    txid_snapshot_xmax(txid_current_snapshot()))";
+
 /// The rows of all outbox tables at one moment.
 pub(crate) struct SnapshotReader {
     connection: Connection,

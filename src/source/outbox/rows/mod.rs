@@ -30,7 +30,7 @@ use crate::postgres::Session;
 use crate::postgres::row::{Cell, Tuple};
 use crate::source::SnapshotProgress;
 use crate::source::row::{Change, Event, Operation, Relation, TableFacts};
-use crate::source::snapshot::{SnapshotReader, Step};
+use crate::source::snapshot::{FIRST_UNSEEN_XID, SnapshotReader, Step};
 pub(crate) use cleanup::CleanupSigns;
 #[cfg(test)]
 pub(crate) use cleanup::{CleanupRun, has_cutoff};
@@ -153,15 +153,15 @@ impl OutboxReader {
     ) -> Result<Self, Failure> {
         const ATTEMPT: &str = "take a snapshot";
         let mut snapshot = SnapshotReader::begin(db, snapshot_name, at).await?;
-        // In the snapshot that a new slot exports, `xmin` can exceed `xmax`, and all ids below it are visible.
-        let sql = "SET LOCAL jit = off; SELECT greatest(txid_snapshot_xmin(txid_current_snapshot()), \
-                     txid_snapshot_xmax(txid_current_snapshot())) AS xmax, \
-                   floor(extract(epoch FROM now()) * 1000) AS time_ms, \
-                   current_setting('track_commit_timestamp') = 'on' AS has_commit_times, \
-                   pg_size_bytes(current_setting('shared_buffers')) / current_setting('block_size')::int \
-                     AS shared_buffers, \
-                   current_setting('server_version_num')::int >= 140000 AS hashes_lists";
-        let row = snapshot.single_row(ATTEMPT, sql).await?;
+        let sql = format!(
+            "SET LOCAL jit = off; SELECT {FIRST_UNSEEN_XID} AS xmax, \
+               floor(extract(epoch FROM now()) * 1000) AS time_ms, \
+               current_setting('track_commit_timestamp') = 'on' AS has_commit_times, \
+               pg_size_bytes(current_setting('shared_buffers')) / current_setting('block_size')::int \
+                 AS shared_buffers, \
+               current_setting('server_version_num')::int >= 140000 AS hashes_lists"
+        );
+        let row = snapshot.single_row(ATTEMPT, &sql).await?;
         Ok(Self {
             lsn: at.lsn(),
             xmax: row.number("xmax")?,
