@@ -355,6 +355,17 @@ mod tests {
     }
 
     #[test]
+    fn secrets_are_hidden_without_an_automaton() {
+        let mut redactor = Redactor::new();
+        redactor.hide("Tok3nTok3n", "${env:X}");
+        redactor.search = OnceLock::from(None);
+        assert_eq!(
+            redactor.apply("Tok3nTok3n é walpost::publish: tok3ntok3n"),
+            "${env:X} é walpost::publish: ${env:X}"
+        );
+    }
+
+    #[test]
     fn only_the_beginning_of_a_secret_or_a_kept_text_is_looked_up() {
         let mut redactor = Redactor::new();
         redactor.hide("Tok3nTok3n", "${env:X}");
