@@ -2,11 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::letter::LetterId;
 
 /// Matches dead-letter records with their audit records, in whichever order the two arrive. As in
 /// [`Log::read`](super::Log::read), an audit record settles the earliest copy of its event.
-#[derive(Debug, Default)]
+///
+/// A [`LetterCheckpoint`](super::LetterCheckpoint) stores it, so the names of its fields are a stored format.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     /// With partition and offset.
     pending: BTreeSet<(LetterId, i32, i64)>,

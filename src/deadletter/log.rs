@@ -12,10 +12,13 @@ use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
 use super::audit::{Action, Audit};
+use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS};
 use super::letter::{Letter, LetterId};
+use super::pending::PendingReader;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::record::Record;
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::kafka::{
     Creation, EndOffsets, Follower, IfMissing, Inspector, ReadEnd, RequestError, Role, Settings,
@@ -28,17 +31,17 @@ const AUDIT_LOOKUP: Duration = Duration::from_secs(1);
 /// Room for what was too large elsewhere: about what a broker takes in one request.
 const MAX_MESSAGE_BYTES: &str = "104857600";
 
-const GROUP: &str = "walpost-dead-letters";
-const LETTERS: &str = "dead-letter topic";
-const AUDIT: &str = "audit topic";
+pub(super) const GROUP: &str = "walpost-dead-letters";
+pub(super) const LETTERS: &str = "dead-letter topic";
+pub(super) const AUDIT: &str = "audit topic";
 
 /// The dead-letter topic and its audit topic, as one connector sees them.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
-    connector: String,
-    topics: DeadLetters,
+    pub(super) connector: String,
+    pub(super) topics: DeadLetters,
     /// The producer's, since it writes there.
-    properties: KafkaProperties,
+    pub(super) properties: KafkaProperties,
 }
 
 /// Why a record of the dead-letter topic is left out.
@@ -67,13 +70,29 @@ pub(crate) struct FoundLetter<L = Letter> {
     pub(crate) settled: Option<Action>,
 }
 
-/// What [`Log::read`] came across.
+/// What [`Log::read`] or [`Log::read_pending`] came across.
 #[derive(Debug, Default)]
 pub(crate) struct News {
     /// Where the audit topic ended: what is said later is for [`Log::follow`].
-    audited: EndOffsets,
+    pub(super) audited: EndOffsets,
     /// Records that are no dead letters of walpost.
     pub(crate) foreign: u64,
+    /// Where [`Log::read_pending`] ended.
+    pub(super) progress: LetterCheckpoint,
+    /// How many records of the audit topic it read after the last checkpoint.
+    pub(super) audit_records: usize,
+}
+
+impl News {
+    /// Whether [`Log::next_checkpoint`] is worth a call, after `written` more audit records.
+    pub(crate) fn may_need_checkpoint(&self, written: usize) -> bool {
+        self.audit_records + written >= MIN_AUDIT_RECORDS
+    }
+
+    /// Where the audit topic ended, for [`Log::follow`].
+    pub(crate) fn audit_ends(&self) -> EndOffsets {
+        self.audited.clone()
+    }
 }
 
 impl Log {
@@ -277,6 +296,33 @@ impl Log {
         self.read_as(decode, take).await
     }
 
+    /// As [`Log::read`], for a source's pending letters. It skips the others as far as a checkpoint allows.
+    pub(crate) async fn read_pending(
+        &self,
+        mut take: impl FnMut(FoundLetter) + Send + 'static,
+    ) -> Result<News, Failure> {
+        let log = self.clone();
+        tokio::task::spawn_blocking(move || PendingReader::new(&log).read(&mut take))
+            .await
+            .map_err(|error| Failure::internal(format!("read {LETTERS}")).caused_by(error))?
+    }
+
+    /// A source's newest checkpoint, if it is intact. Blocks.
+    pub(crate) fn last_checkpoint(&self) -> Result<Option<LetterCheckpoint>, Failure> {
+        PendingReader::new(self).last_checkpoint()
+    }
+
+    /// The record of a checkpoint, if one is due. It continues from `news` of [`Log::read_pending`].
+    pub(crate) async fn next_checkpoint(
+        &self,
+        news: News,
+    ) -> Result<Option<Record<'static>>, Failure> {
+        let log = self.clone();
+        tokio::task::spawn_blocking(move || PendingReader::new(&log).next_checkpoint(news))
+            .await
+            .map_err(|error| Failure::internal(format!("read {AUDIT}")).caused_by(error))?
+    }
+
     /// Parses a record of a source's dead-letter topic.
     pub(crate) fn decode(
         &self,
@@ -357,7 +403,7 @@ impl Log {
         )?;
         let mut news = News {
             audited,
-            foreign: 0,
+            ..News::default()
         };
         let topic = &self.topics.topic;
         read_topic(
@@ -418,14 +464,14 @@ impl Log {
             .filter(|audit| audit.connector == self.connector)
     }
 
-    /// Follows what is said in the audit topic after `news`.
+    /// Follows what is said in the audit topic from `audit_ends` on.
     ///
     /// # Errors
     /// The client cannot be made.
-    pub(crate) fn follow(&self, news: News) -> Result<Tail, Failure> {
+    pub(crate) fn follow(&self, audit_ends: &EndOffsets) -> Result<Tail, Failure> {
         let settings = Settings::translate(&self.properties, Role::Consumer, &self.client_id())?;
         let topic = self.topics.audit_topic();
-        let tailer = Tailer::new(&settings, GROUP, (AUDIT, &topic), &news.audited)?;
+        let tailer = Tailer::new(&settings, GROUP, (AUDIT, &topic), audit_ends)?;
         let (sender, receiver) = mpsc::unbounded_channel();
         let log = self.clone();
         Ok(Tail {

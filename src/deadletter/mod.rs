@@ -6,7 +6,8 @@
 //!
 //! The dead-letter topic only grows. What became of a letter is said in a topic beside it, the audit
 //! topic, by naming the letter; a letter *waits* until it is named there. So the two topics together
-//! are the whole state, whatever order they are read in, and a restart rebuilds it from them.
+//! are the whole state, whatever order they are read in, and a restart rebuilds it from them. A source's
+//! readers resume from a checkpoint in the audit topic, which is only a summary of that state.
 //!
 //! In a source, dead-letter records pass through the producer in place of their events, so acknowledgements and
 //! offsets need no special case. Only the running connector releases an aggregate, because only it knows which
@@ -18,14 +19,17 @@
 
 mod advice;
 mod audit;
+mod checkpoint;
 mod json;
 mod ledger;
 mod letter;
 mod log;
+mod pending;
 mod waiting;
 
 pub(crate) use advice::{default_order_lacks_acl, loss_warning, replay_step};
 pub(crate) use audit::{Action, Audit};
+pub(crate) use checkpoint::LetterCheckpoint;
 pub(crate) use ledger::Ledger;
 pub(crate) use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};
 pub(crate) use log::{FoundLetter, Log, News, Tail, Unlike};

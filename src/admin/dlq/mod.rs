@@ -99,8 +99,8 @@ impl<'c> Queue<'c> {
             .await?;
             return Ok(0);
         }
-        let reading = source::each(&self.log, async |found| {
-            if (all || found.settled.is_none()) && filter.takes(Entry::Source(&found)) {
+        let reading = source::each(&self.log, all, async |found| {
+            if filter.takes(Entry::Source(&found)) {
                 visit(Entry::Source(&found))
             } else {
                 Ok(())

@@ -3,6 +3,9 @@
 //! The count comes from the two topics alone, so it covers every task, process and command. They are read
 //! once, and then from the last offsets. Only a deletion makes the monitor read them again in full.
 //!
+//! A source's monitor begins at the last checkpoint, and writes the next one. The commands alone would not
+//! do, because the running connector adds an audit record for each aggregate that they release.
+//!
 //! Records that were lost while no process ran cannot be counted. The only sign of such a loss is an audit
 //! topic without its dead-letter topic, which causes a warning.
 
@@ -12,14 +15,15 @@ use std::time::Duration;
 
 use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::info;
 
+use super::source::write_checkpoint;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::config::{Connector, DeadLetters, Definition, Worker};
-use crate::deadletter::{Action, Ledger, Log, loss_warning};
+use crate::deadletter::{Action, Ledger, LetterCheckpoint, Log, loss_warning};
 use crate::kafka::{Offsets, ScanStart, ScannedPartition};
 use crate::observability::{DeadLetterOutcomes, Telemetry};
 use crate::offset::PossibleLosses;
@@ -70,6 +74,7 @@ impl Monitor {
             losses: losses.clone(),
             cancel: cancel.clone(),
             seen: Seen::default(),
+            no_checkpoint_until: Instant::now(),
         };
         let thread =
             crate::common::background::spawn("dlq-monitor", async move || counter.run().await);
@@ -91,6 +96,8 @@ struct Counter {
     /// Ends a scan, which blocks the thread.
     cancel: CancellationToken,
     seen: Seen,
+    /// An attempt that fails may have read both topics in full.
+    no_checkpoint_until: Instant,
 }
 
 /// What has been read of both topics.
@@ -102,6 +109,8 @@ struct Seen {
     ledger: Ledger,
     replayed: u64,
     discarded: u64,
+    /// Records of the audit topic since the last checkpoint that this monitor has read or attempted.
+    audit_records: usize,
     /// When each of a sink's events was first replayed.
     replays: HashMap<String, i64>,
     lost_replays: LostReplays,
@@ -120,12 +129,17 @@ impl Counter {
         }
         while let Some(log) = self.log() {
             let before = self.seen.next.clone();
+            let audit_records = self.seen.audit_records;
             let count = self.count(&log).await;
             self.telemetry.dead_letters_pending(count.as_ref().copied());
             if let (Err(failure), false) = (&count, has_failed || self.cancel.is_cancelled()) {
                 info!("cannot count the pending dead-letter records: {failure}");
             }
             has_failed = count.is_err();
+            // One checkpoint after a burst of audit records is enough.
+            if !has_failed && audit_records == self.seen.audit_records {
+                self.checkpoint_if_due(&log).await;
+            }
             pause = match count {
                 _ if self.seen.is_full() => {
                     self.seen = Seen::default();
@@ -139,6 +153,28 @@ impl Counter {
                 _ => INTERVAL / 2,
             };
             sleep(pause.max(INTERVAL)).await;
+        }
+    }
+
+    /// Reads the topics again from the last checkpoint, because the count misses a truncation if the
+    /// partition has grown back between two scans.
+    async fn checkpoint_if_due(&mut self, log: &Log) {
+        let Connector::Source(source) = &self.connector else {
+            return;
+        };
+        if !LetterCheckpoint::is_due(self.seen.audit_records, &self.seen.ledger)
+            || Instant::now() < self.no_checkpoint_until
+        {
+            return;
+        }
+        self.seen.audit_records = 0;
+        let written = match log.read_pending(drop).await {
+            Ok(news) => write_checkpoint(&self.worker, source, log, news).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = written {
+            info!("cannot write a checkpoint of the dead letters: {failure}");
+            self.no_checkpoint_until = Instant::now() + FULL_INTERVAL;
         }
     }
 
@@ -178,6 +214,13 @@ impl Counter {
         let topic = &self.topics.topic;
         let both = [topic.clone(), self.topics.audit_topic()];
         let mut ids = reader.topic_ids(&both)?;
+        if matches!(self.connector, Connector::Source(_))
+            && seen.topic_ids.is_empty()
+            && ids.len() == both.len()
+            && let Some(checkpoint) = log.last_checkpoint()?
+        {
+            *seen = Seen::at(checkpoint, &self.topics);
+        }
         if seen.topic_ids.keys().any(|name| !ids.contains_key(name)) {
             sleep(CONFIRM_MISSING_AFTER).await;
             ids = reader.topic_ids(&both)?;
@@ -236,12 +279,34 @@ impl Counter {
 }
 
 impl Seen {
+    fn at(checkpoint: LetterCheckpoint, topics: &DeadLetters) -> Self {
+        let mut seen = Self {
+            ledger: checkpoint.ledger,
+            replayed: checkpoint.replayed,
+            discarded: checkpoint.discarded,
+            ..Self::default()
+        };
+        for (topic, progress) in [
+            (topics.topic.clone(), checkpoint.letters),
+            (topics.audit_topic(), checkpoint.audit),
+        ] {
+            for (number, last) in progress.partitions {
+                let partition = (topic.clone(), number);
+                seen.log_starts.insert(partition.clone(), last.log_start);
+                seen.next.insert(partition, last.offset + 1);
+            }
+            seen.topic_ids.insert(topic, progress.topic_id);
+        }
+        seen
+    }
+
     fn read(&mut self, record: &BorrowedMessage<'_>, is_letter: bool, log: &Log, of: &Connector) {
         let partition = record.partition();
         let offset = record.offset();
         // A scan that fails continues from here.
         self.next
             .insert((record.topic().to_owned(), partition), offset + 1);
+        self.audit_records += usize::from(!is_letter);
         let is_sink = matches!(of, Connector::Sink(_));
         if is_letter {
             let id = if is_sink {

@@ -13,13 +13,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::repeats::Repeats;
-use super::source::{Auditor, Source, each};
+use super::source::{Auditor, Source, checkpoint_after_command, each};
 use super::{Entry, Selection, Settled, letters, none};
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::{Now, wall_clock_ms};
 use crate::config::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
+use crate::kafka::EndOffsets;
 use crate::postgres::{Session, literal};
 use crate::publish::produce::{flush, send};
 use crate::records::{Item, Outcome, RecordBuilder};
@@ -65,6 +66,7 @@ async fn alone(session: &Session, connector: &SourceConnector) -> Result<(), Fai
 
 /// One replay.
 pub(super) struct Replay<'c> {
+    source: Source<'c>,
     connector: &'c SourceConnector,
     log: Log,
     session: Session,
@@ -93,6 +95,7 @@ impl<'c> Replay<'c> {
         let session = Session::open(&connector.database, "dlq").await?;
         alone(&session, connector).await?;
         Ok(Self {
+            source,
             log,
             repeats: Repeats::new(&session, connector).await?,
             session,
@@ -115,12 +118,15 @@ impl<'c> Replay<'c> {
         let news = self
             .pass(|_, found| filter.takes(Entry::Source(found)))
             .await?;
+        let audit_ends = news.audit_ends();
+        // Before the handover, whose passes then skip what was just replayed.
+        checkpoint_after_command(self.source, &self.log, news, self.published).await;
         let freed: HashSet<Vec<u8>> = self.freed.difference(&self.stuck).cloned().collect();
         // A handover publishes later records too, and can pause the connector. Without it, the connector
         // releases the aggregate once none of its records is pending.
         let hands_over = self.by_aggregate && matches!(filter, Selection::Matching(_));
         let stays = if hands_over && !freed.is_empty() && self.is_running().await? {
-            self.hand_over(freed, news).await?
+            self.hand_over(freed, &audit_ends).await?
         } else {
             0
         };
@@ -146,16 +152,13 @@ impl<'c> Replay<'c> {
         }
     }
 
-    /// Reads the topic once and publishes what `wanted` takes.
+    /// Reads the pending letters once and publishes what `wanted` takes.
     async fn pass(
         &mut self,
         wanted: impl Fn(&Self, &FoundLetter) -> bool,
     ) -> Result<News, Failure> {
         let log = self.log.clone();
-        let news = each(&log, async |found| {
-            if found.settled.is_some() {
-                return Ok(());
-            }
+        let news = each(&log, false, async |found| {
             let wanted = wanted(self, &found);
             self.letter(&found.letter, wanted).await
         })
@@ -303,9 +306,9 @@ impl<'c> Replay<'c> {
     async fn hand_over(
         &mut self,
         mut freed: HashSet<Vec<u8>>,
-        news: News,
+        audit_ends: &EndOffsets,
     ) -> Result<usize, Failure> {
-        let mut tail = self.log.follow(news)?;
+        let mut tail = self.log.follow(audit_ends)?;
         let deadline = Instant::now() + ANSWER;
         let mut asked = false;
         loop {

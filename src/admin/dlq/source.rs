@@ -73,14 +73,22 @@ impl Auditor {
     }
 }
 
-/// Hands every letter to `take`, in order, while the topic is read.
+/// Hands the pending letters to `take`, in order, while the topic is read; with `all`, also the others.
 pub(super) async fn each(
     log: &Log,
+    all: bool,
     mut take: impl AsyncFnMut(FoundLetter) -> Result<(), Failure>,
 ) -> Result<News, Failure> {
     let (sender, mut found) = mpsc::channel(64);
     // Nobody receives any more only after a failure, which ends the command.
-    let reading = log.read(move |letter| drop(sender.blocking_send(letter)));
+    let send = move |letter: FoundLetter| drop(sender.blocking_send(letter));
+    let reading = async move {
+        if all {
+            log.read(send).await
+        } else {
+            log.read_pending(send).await
+        }
+    };
     let taking = async move {
         while let Some(letter) = found.recv().await {
             take(letter).await?;
@@ -101,8 +109,8 @@ pub(super) async fn discard(
     log.create(true).await?;
     let mut audits = Auditor::open(source, by).await?;
     let mut audited = Vec::new();
-    each(log, async |found| {
-        if found.settled.is_none() && filter.takes(Entry::Source(&found)) {
+    let news = each(log, false, async |found| {
+        if filter.takes(Entry::Source(&found)) {
             audited.push(audits.of(&found.letter, Action::Discarded));
         }
         Ok(())
@@ -112,5 +120,37 @@ pub(super) async fn discard(
         return Err(super::none());
     }
     audits.write(&audited).await?;
+    checkpoint_after_command(source, log, news, audited.len()).await;
     Ok(audited.len())
+}
+
+/// Writes a checkpoint if one is due after a command has `settled` letters. A failure costs only time, and
+/// so does not fail the command.
+pub(super) async fn checkpoint_after_command(
+    (worker, connector, _): Source<'_>,
+    log: &Log,
+    news: News,
+    settled: usize,
+) {
+    if news.may_need_checkpoint(settled)
+        && let Err(failure) = write_checkpoint(worker, connector, log, news).await
+    {
+        note!("cannot write a checkpoint of the dead letters: {failure}");
+    }
+}
+
+/// Writes a checkpoint if one is due. It has a producer of its own, which a rejected record may stop.
+pub(super) async fn write_checkpoint(
+    worker: &Worker,
+    connector: &SourceConnector,
+    log: &Log,
+    news: News,
+) -> Result<(), Failure> {
+    let Some(record) = log.next_checkpoint(news).await? else {
+        return Ok(());
+    };
+    let mut producer = produce::open(worker, connector, "dlq")?;
+    producer.prepare(&record.topic).await?;
+    produce::send(&mut producer, &record, None).await?;
+    produce::flush(&mut producer).await
 }

@@ -118,6 +118,16 @@ impl StateReader {
         })
     }
 
+    /// The unread offsets of each partition. At first, those are all that it retains.
+    pub(crate) fn unread(&self) -> BTreeMap<i32, Range<i64>> {
+        self.starts
+            .iter()
+            .filter_map(|(partition, start)| {
+                Some((partition.1, *start..*self.ends.get(partition)?))
+            })
+            .collect()
+    }
+
     /// The partition to which Java's producer sends `key`.
     pub(crate) fn partition_of(&self, key: &[u8]) -> i32 {
         let hash = KeyPartitioner::Murmur2.hash(key).unwrap_or_default();

@@ -332,12 +332,10 @@ impl AggregateOrder {
     async fn recover(log: &Log, read_from: ReadFrom) -> Result<Self, Failure> {
         let (sender, found) = mpsc::channel();
         let news = log
-            .read(move |found| {
-                if found.settled.is_none() {
-                    let reread_after = read_from.reread_after(&found.letter);
-                    // The receiver lives until the whole topic is read.
-                    let _ = sender.send((found.id, found.letter.aggregate, reread_after));
-                }
+            .read_pending(move |found| {
+                let reread_after = read_from.reread_after(&found.letter);
+                // The receiver lives until the whole topic is read.
+                let _ = sender.send((found.id, found.letter.aggregate, reread_after));
             })
             .await?;
         let mut waiting = Waiting::default();
@@ -353,7 +351,7 @@ impl AggregateOrder {
         }
         Ok(Self {
             waiting,
-            tail: log.follow(news)?,
+            tail: log.follow(&news.audit_ends())?,
             paused_until: None,
         })
     }
