@@ -41,6 +41,13 @@ pub(crate) struct Pace {
     pub(crate) samples: u64,
 }
 
+impl Pace {
+    /// All rows that [`follow`] writes.
+    pub(crate) fn rows(self) -> u64 {
+        WARM_UP + self.unmeasured + self.samples
+    }
+}
+
 impl Latency {
     pub(crate) fn samples(&self) -> usize {
         self.times.len()
@@ -136,6 +143,16 @@ pub(crate) fn measure(
 pub(crate) fn follow(
     consumer: &BaseConsumer,
     pace: Pace,
+    write: impl FnMut(u64) -> Instant,
+) -> Latency {
+    follow_after(consumer, 0, pace, write)
+}
+
+/// As [`follow`], with row numbers that continue after `earlier` rows.
+pub(crate) fn follow_after(
+    consumer: &BaseConsumer,
+    earlier: u64,
+    pace: Pace,
     mut write: impl FnMut(u64) -> Instant,
 ) -> Latency {
     let Pace {
@@ -146,10 +163,10 @@ pub(crate) fn follow(
     let skipped = usize::try_from(WARM_UP + unmeasured).unwrap();
     let arrived = AtomicU64::new(0);
     std::thread::scope(|scope| {
-        let consuming = scope.spawn(|| consume(consumer, WARM_UP + unmeasured + samples, &arrived));
+        let consuming = scope.spawn(|| consume(consumer, earlier, pace.rows(), &arrived));
         let mut written: Vec<Instant> = Vec::new();
         for n in 1..=WARM_UP {
-            written.push(write(n));
+            written.push(write(earlier + n));
         }
         let deadline = Instant::now() + LIMIT;
         while arrived.load(Ordering::Acquire) < WARM_UP {
@@ -160,7 +177,7 @@ pub(crate) fn follow(
         for n in 0..unmeasured + samples {
             let due = begun + Duration::from_secs_f64(n as f64 / rate as f64);
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            written.push(write(WARM_UP + n + 1));
+            written.push(write(earlier + WARM_UP + n + 1));
         }
         let rate = samples as f64 / written[skipped].elapsed().as_secs_f64();
         let read = consuming.join().unwrap();
@@ -184,14 +201,14 @@ pub(crate) fn follow(
 }
 
 /// The time at which each row arrived, by its number.
-fn consume(consumer: &BaseConsumer, total: u64, arrived: &AtomicU64) -> Vec<Instant> {
+fn consume(consumer: &BaseConsumer, earlier: u64, total: u64, arrived: &AtomicU64) -> Vec<Instant> {
     let mut times: Vec<Option<Instant>> = vec![None; usize::try_from(total).unwrap()];
     let mut last = Instant::now();
     while arrived.load(Ordering::Relaxed) < total {
         assert!(last.elapsed() < LIMIT, "every row arrives");
         if let Some(Ok(message)) = consumer.poll(Duration::from_millis(100)) {
             last = Instant::now();
-            let at = usize::try_from(row_number(&message) - 1).unwrap();
+            let at = usize::try_from(row_number(&message) - earlier - 1).unwrap();
             assert!(times[at].replace(last).is_none(), "a row comes once");
             arrived.fetch_add(1, Ordering::Release);
         }

@@ -74,6 +74,7 @@ fn main() {
         "offsets",
         "footprint",
         "changes",
+        "steady",
         "incremental",
     ]) && stage.brokers == 1
         && options.runs(Step::BrokerWarmUp)
@@ -97,6 +98,9 @@ fn main() {
     }
     if options.part("latency") {
         latency::compare(&stage, &options);
+    }
+    if options.part("steady") {
+        cluster::measure_steady(&stage, &options);
     }
     if options.part("bulk") {
         bulk::measure(&stage, &options);

@@ -14,6 +14,7 @@ mod orders;
 mod payloads;
 mod results;
 mod single_events;
+mod steady;
 mod throughput;
 mod turns;
 
@@ -32,6 +33,7 @@ use results::Results;
 use throughput::{PER_TRANSACTION, Route};
 
 pub(crate) use chart::draw;
+pub(crate) use steady::measure as measure_steady;
 
 enum Kind {
     Latency(Load),

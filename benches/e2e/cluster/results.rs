@@ -275,7 +275,7 @@ impl Results {
         )
     }
 
-    fn print_medians(&self) {
+    pub(super) fn print_medians(&self) {
         for (contender, figures) in &self.figures {
             let repeated = figures.iter().filter(|(_, rounds)| rounds.len() > 1);
             for (figure, rounds) in repeated {
@@ -346,6 +346,11 @@ impl Results {
     pub(super) fn finish(mut self, file: &Path) {
         self.print_medians();
         self.judge_targets();
+        self.save(file);
+    }
+
+    /// Prints the warnings, and replaces this row in `file`.
+    pub(super) fn save(self, file: &Path) {
         for warning in &self.warnings {
             println!("WARNING: {warning}");
         }

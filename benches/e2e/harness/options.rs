@@ -11,6 +11,7 @@ const PARTS: &[&str] = &[
     "avro",
     "computed",
     "latency",
+    "steady",
     "bulk",
     "cluster",
     "changes",
@@ -58,6 +59,15 @@ impl Step {
     }
 }
 
+/// The options of `steady`. It has many cells, so its defaults differ from those of the other parts.
+pub(crate) struct SteadyOptions {
+    /// The rates, partition counts and transports to run.
+    pub(crate) words: Vec<String>,
+    pub(crate) rounds: usize,
+    pub(crate) time: Duration,
+    pub(crate) warm_up: Duration,
+}
+
 /// `BENCH_*`.
 pub(crate) struct Options {
     parts: Vec<String>,
@@ -68,6 +78,7 @@ pub(crate) struct Options {
     pub(crate) latency_time: Duration,
     /// How long a new JVM is loaded before anything is measured.
     pub(crate) warm_up: Duration,
+    pub(crate) steady: SteadyOptions,
     /// The rows of `cluster` to run; all if empty.
     pub(crate) cluster_rows: Vec<String>,
     /// The same for `changes`.
@@ -96,7 +107,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,computed,latency,cluster,marking,verify,memory,drift,tables,catalog,offsets,footprint"
+            "throughput,counts,formats,avro,computed,latency,steady,cluster,marking,verify,memory,drift,tables,catalog,offsets,footprint"
                 .to_owned()
         });
         let parts: Vec<String> = parts
@@ -118,6 +129,12 @@ impl Options {
             debezium: text("BENCH_DEBEZIUM").is_some_and(|value| value != "0"),
             latency_time: Duration::from_secs(number("BENCH_LATENCY_SECONDS").unwrap_or(10)),
             warm_up: Duration::from_secs(number("BENCH_WARM_UP_SECONDS").unwrap_or(30)),
+            steady: SteadyOptions {
+                words: list("BENCH_STEADY"),
+                rounds: usize::try_from(number("BENCH_ROUNDS").unwrap_or(1).max(1)).unwrap(),
+                time: Duration::from_secs(number("BENCH_LATENCY_SECONDS").unwrap_or(5)),
+                warm_up: Duration::from_secs(number("BENCH_WARM_UP_SECONDS").unwrap_or(75)),
+            },
             cluster_rows: list("BENCH_CLUSTER"),
             change_rows: list("BENCH_CHANGES"),
             baseline: text("BENCH_BASELINE")

@@ -266,6 +266,14 @@ impl Workload {
         )
     }
 
+    /// Inserts row `$1`.
+    pub(crate) fn insert_by_number(&self) -> String {
+        format!(
+            "insert into outbox select {} from (values ($1::bigint)) number (n)",
+            self.values
+        )
+    }
+
     /// One row, inside the caller's transaction.
     pub(crate) fn one(&self, n: u64) -> String {
         format!(
