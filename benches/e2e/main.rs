@@ -24,6 +24,7 @@ mod fleet;
 mod footprint;
 mod guards;
 mod harness;
+mod incidents_sink;
 mod latency;
 mod marking;
 mod memory;
@@ -144,6 +145,7 @@ fn main() {
     if options.part("reconcile") {
         reconcile::measure(&stage, &options);
     }
+    incidents_sink::measure(&stage, &options);
     if options.part("shadow") {
         shadow::measure(&stage, &options);
     }

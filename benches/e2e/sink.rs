@@ -29,7 +29,7 @@ const VERSIONS: u64 = 5;
 
 const ID_PREFIX: &str = "0192f0c1-5a3b-7e10-9d2f-";
 
-const UPSERT: &str =
+pub(crate) const UPSERT: &str =
     "INSERT INTO loan (loan_id, status, version) VALUES (:key, :payload->>'status', :version)
     ON CONFLICT (loan_id) DO UPDATE SET status = excluded.status, version = excluded.version
     WHERE loan.version < excluded.version";

@@ -66,7 +66,7 @@ impl From<Delivery> for Setup {
 pub(crate) struct Stage {
     pub(crate) scene: Scene,
     pub(crate) brokers: usize,
-    properties: Vec<(String, String)>,
+    pub(crate) properties: Vec<(String, String)>,
     to_postgres: DelayRelay,
     authority: Authority,
     baseline: Option<PathBuf>,
