@@ -30,7 +30,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
     }
 }
 
-fn connector(scene: &Scene, schemas: bool) -> Connector {
+pub(crate) fn connector(scene: &Scene, schemas: bool) -> Connector {
     (scene.connector())
         .without("transforms")
         .without("transforms.outbox.type")
@@ -42,7 +42,8 @@ fn connector(scene: &Scene, schemas: bool) -> Connector {
         .converters("schemas.enable", &schemas.to_string())
 }
 
-fn measure_table(stage: &Stage, rows: u64, schemas: bool) {
+/// A database with the table `orders`, and the name of that table's empty topic.
+pub(crate) fn create_orders(stage: &Stage, rows: u64) -> (Scene, String) {
     let kafka = &stage.scene.kafka;
     let mut scene = Scene::bare(
         "drift",
@@ -58,6 +59,11 @@ fn measure_table(stage: &Stage, rows: u64, schemas: bool) {
     scene.sql("checkpoint");
     let topic = format!("{}.public.orders", scene.name);
     kafka.create_topic(&topic, PARTITIONS, &[]);
+    (scene, topic)
+}
+
+fn measure_table(stage: &Stage, rows: u64, schemas: bool) {
+    let (mut scene, topic) = create_orders(stage, rows);
     let files = write_files(&scene.worker(), &[&connector(&scene, schemas)]);
     let mut walpost = Walpost::start_files(files.clone(), &[]);
     wait::until("the snapshot is complete", LIMIT, || {
@@ -99,6 +105,6 @@ fn measure_table(stage: &Stage, rows: u64, schemas: bool) {
         "repaired",
     );
     walpost.stop();
-    kafka.delete_topic(&topic);
+    scene.kafka.delete_topic(&topic);
     scene.sql("drop table orders");
 }

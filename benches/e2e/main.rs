@@ -25,6 +25,7 @@ mod footprint;
 mod guards;
 mod harness;
 mod incidents_sink;
+mod incidents_source;
 mod latency;
 mod marking;
 mod memory;
@@ -71,6 +72,13 @@ fn main() {
         "memory",
         "drift",
         "tables",
+        "incidents-source",
+        "source-letters",
+        "source-keys",
+        "source-verify",
+        "source-preview",
+        "source-skip",
+        "source-locate",
         "catalog",
         "offsets",
         "footprint",
@@ -127,6 +135,7 @@ fn main() {
     if options.part("tables") {
         tables::measure(&stage);
     }
+    incidents_source::measure(&stage, &options);
     if options.part("catalog") {
         catalog::measure(&stage, &options);
     }

@@ -61,7 +61,7 @@ pub(crate) struct Tables {
 
 impl Tables {
     /// With a new broker, because one gets slower with every thousand topics.
-    fn create(stage: &Stage, count: usize) -> Self {
+    pub(crate) fn create(stage: &Stage, count: usize) -> Self {
         let kafka = Kafka::start(&kafka::Options {
             properties: &[
                 ("auto.create.topics.enable", "true"),

@@ -14,7 +14,7 @@ pub(crate) fn cpu_with_children(pid: u32) -> Duration {
 }
 
 /// As [`cpu_with_children`], and with the running children, such as the backends of Postgres.
-pub(super) fn cpu_of_server(pid: u32) -> Duration {
+pub(crate) fn cpu_of_server(pid: u32) -> Duration {
     let own = cpu_with_children(pid);
     let running = children(pid).into_iter();
     own + running.map(|it| ticks(&it.to_string(), 14..=17)).sum()
