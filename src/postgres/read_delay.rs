@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The delay above [`BUSY`].
+/// The delay above [`BUSY`], unless there is a [`ReadHints::tick`].
 const SHORT: Duration = Duration::from_millis(1);
 
 /// The delay above [`VERY_BUSY`].
@@ -46,6 +46,8 @@ pub(crate) struct ReadHints {
     pub(crate) is_backlog: bool,
     /// Nothing is in flight, so a delay needs no interruptions.
     pub(crate) is_idle: bool,
+    /// The delay that the producer asks for while commits are frequent, however few bytes they have.
+    pub(crate) tick: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -104,14 +106,14 @@ impl ReadDelay {
         }
         let (since, bytes) = std::mem::replace(&mut self.emptied, (now, 0));
         match () {
-            () if !is_busy => None,
+            () if !is_busy => self.hints.tick,
             () if !self.has_large_buffer => Some(SHORT),
             () if self.hints.is_backlog && has_backlog_rate => {
                 let scale = BACKLOG_READ_BYTES / bytes.max(1) as f64;
                 Some((now - since).mul_f64(scale).clamp(LONG, LONGEST))
             }
             () if is_very_busy => Some(LONG),
-            () => Some(SHORT),
+            () => self.hints.tick.or(Some(SHORT)),
         }
     }
 }
@@ -186,6 +188,24 @@ mod tests {
                 usize::MAX,
             );
             let is_settled = delays[settled_after..].iter().all(|it| *it == expected);
+            assert!(is_settled, "{bytes_per_ms}: {delays:?}");
+        }
+    }
+
+    #[test]
+    fn a_tick_replaces_only_the_short_delays() {
+        let tick = 4 * SHORT;
+        for (has_large_buffer, bytes_per_ms, expected) in [
+            (true, 700, tick),
+            (true, 6 << 10, tick),
+            (true, 40 << 10, LONG),
+            (false, 700, tick),
+            (false, 10 << 10, SHORT),
+        ] {
+            let mut delay = reader(has_large_buffer, false);
+            delay.hints.tick = Some(tick);
+            let delays = delays(delay, bytes_per_ms, usize::MAX);
+            let is_settled = delays[100..].iter().all(|delay| *delay == Some(expected));
             assert!(is_settled, "{bytes_per_ms}: {delays:?}");
         }
     }

@@ -233,6 +233,15 @@ impl Producer {
         self.dispatcher.backlog.is_backlog(Instant::now())
     }
 
+    /// How long the reader should sleep between two reads, so that frequent commits share requests.
+    pub(crate) fn tick(&self) -> Option<Duration> {
+        self.dispatcher.tick_interval(Instant::now())
+    }
+
+    pub(crate) fn set_tick_suspended(&mut self, is_suspended: bool) {
+        self.dispatcher.tick.is_suspended = is_suspended;
+    }
+
     /// Leaves no room until Kafka has acknowledged the records that are enqueued.
     pub(crate) fn pause_until_acknowledged(&mut self) {
         self.tracker.set_barrier();
@@ -286,6 +295,9 @@ impl Producer {
         let queued = self.dispatcher.push(record, tracking);
         queued.ok_or_else(|| Failure::internal("enqueue a record for an unknown partition"))?;
         self.dispatcher.backlog.count(origin.committed_us);
+        self.dispatcher
+            .tick
+            .count(origin.committed_us, now.instant());
         self.tracker.count_enqueued(size);
         if let Some(transactions) = &mut self.transactions {
             transactions.count_enqueued();

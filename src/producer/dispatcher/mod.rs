@@ -3,8 +3,8 @@
 //! Records wait here until librdkafka can send them. Inside librdkafka they would be tied to one client,
 //! their partitions would be served in no fair order, and its broker thread would busy-poll.
 //!
-//! The oldest partition is sent first. `backlog` and `pacing` decide how long partitions wait for more
-//! records, and `queue` where a batch ends. `policy` has what differs between the transports.
+//! The oldest partition is sent first. `backlog`, `pacing` and `tick` decide how long partitions wait for
+//! more records, and `queue` where a batch ends. `policy` has what differs between the transports.
 
 mod backlog;
 mod disconnects;
@@ -17,6 +17,7 @@ mod queue;
 pub(super) mod queued;
 mod sizing;
 mod stall;
+mod tick;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +43,7 @@ use pool::{MAX_CLIENTS, Pool};
 use queue::PartitionQueue;
 use queued::{QueuedRecord, RecordArena, Tracking};
 use stall::StallDetector;
+use tick::Tick;
 use watch::TopicWatch;
 
 /// Bytes in the clients at which no further batch is sent. A transport keeps two copies of them.
@@ -102,6 +104,26 @@ struct Broker {
     was_busy: u32,
     busy_time: Duration,
     pacing: Pacing,
+    /// The end of the last tick that began with nothing in flight to this broker.
+    tick_ends_at: Option<Instant>,
+}
+
+impl Broker {
+    /// Whether the broker keeps up with the tick. It then gets all records of a read at once, because
+    /// those that stayed behind would wait while the reader sleeps. It needs no further clients either.
+    fn keeps_up(&self, now: Instant) -> bool {
+        self.tick_ends_at.is_some_and(|end| now < end)
+    }
+
+    /// Begins a tick, unless records of an earlier one are still in flight or waiting.
+    fn begin_tick(&mut self, queues: &[PartitionQueue], interval: Duration, now: Instant) {
+        if let Some(&oldest) = self.ready.front()
+            && now - queues[oldest].since < interval
+            && self.in_flight == [0; MAX_CLIENTS]
+        {
+            self.tick_ends_at = Some(now + interval);
+        }
+    }
 }
 
 /// Whether `client` has no batch in flight to any broker.
@@ -113,6 +135,7 @@ pub(super) struct Dispatcher {
     pub(super) pool: Pool,
     pub(super) diagnosis: DisconnectDiagnosis,
     pub(super) backlog: BacklogDetector,
+    pub(super) tick: Tick,
     /// The error with which the dispatcher itself failed the clients.
     pub(super) failure: Option<Failure>,
     /// Topics that were deleted while records were in flight.
@@ -149,6 +172,8 @@ impl Dispatcher {
         acks: Arc<Acks>,
         batch_size: BatchSize,
     ) -> Result<Self, Failure> {
+        // Before the policy, which changes `linger.ms`.
+        let tick = Tick::new(&settings);
         let policy = SendPolicy::apply(&mut settings, max_clients);
         let stall = StallDetector::new(batch_size.clone());
         let transactional = settings.get("transactional.id").is_some();
@@ -159,6 +184,7 @@ impl Dispatcher {
             pool: Pool::new(client, settings, policy.max_clients),
             diagnosis: DisconnectDiagnosis::default(),
             backlog: BacklogDetector::new(),
+            tick,
             failure: None,
             deleted_in_flight: Vec::new(),
             delayed: BTreeMap::new(),
@@ -300,13 +326,23 @@ impl Dispatcher {
             }
         }
         let elapsed = now - std::mem::replace(&mut self.dispatched_at, now);
+        let tick = self
+            .tick_interval(now)
+            .filter(|&interval| self.tick.covers_linger(interval));
         for index in 0..self.brokers.len() {
+            if let Some(interval) = tick {
+                self.brokers[index].begin_tick(&self.queues, interval, now);
+            }
             let lingering = self.send_ready_partitions(index, urgency, now);
             let broker = &mut self.brokers[index];
             broker.busy_time += elapsed * broker.was_busy;
-            broker.was_busy = broker.busy.saturating_sub(lingering);
+            broker.was_busy = if broker.keeps_up(now) {
+                0
+            } else {
+                broker.busy.saturating_sub(lingering)
+            };
         }
-        self.end_round(urgency);
+        self.end_round(urgency, tick.is_some());
         self.resize_pool(now);
         // More connections do not help while no broker responds.
         if !acknowledged.is_empty() {
@@ -318,13 +354,23 @@ impl Dispatcher {
         self.diagnosis.update(&self.pool, &self.queues, &self.acks);
     }
 
+    /// The time between two reads while commits are frequent. A backlog has delays of its own.
+    pub(super) fn tick_interval(&self, now: Instant) -> Option<Duration> {
+        if self.backlog.is_backlog(now) {
+            None
+        } else {
+            self.tick.interval(now)
+        }
+    }
+
     /// Lets the batching transport send what it got in this dispatch, in shared requests.
-    fn end_round(&self, urgency: Urgency) {
+    fn end_round(&self, urgency: Urgency, is_ticking: bool) {
         let Transport::Batching(batching) = &self.pool.client(0).transport else {
             return;
         };
         let is_due = match urgency {
-            Urgency::Normal => false,
+            // No record can join these before the next read.
+            Urgency::Normal => is_ticking,
             Urgency::Full => true,
             // Records that wait for a lookup would need a second round of requests.
             Urgency::Flush => self.watch.waiting().next().is_none(),
@@ -399,7 +445,10 @@ impl Dispatcher {
                     self.wake_at = self.wake_at.min(due);
                     return self.brokers[broker].ready.len() as u32;
                 }
-                match self.choose_client(index).filter(|_| self.can_send_more()) {
+                match self
+                    .choose_client(index, now)
+                    .filter(|_| self.can_send_more())
+                {
                     Some(client) => {
                         self.send(index, client);
                         // After a batch of a few large records, the next one can follow at once.
@@ -421,6 +470,9 @@ impl Dispatcher {
     fn due_at(&mut self, index: usize, now: Instant) -> Instant {
         let queue = &self.queues[index];
         let broker = &mut self.brokers[queue.broker];
+        if broker.keeps_up(now) {
+            return now;
+        }
         let backlog_linger = self.backlog.linger(broker.busy, now);
         let lingers_until = queue.since + self.policy.linger.max(backlog_linger);
         // Backlogs are already sent in bursts, whose acknowledgements are slow anyway.
@@ -431,18 +483,21 @@ impl Dispatcher {
     }
 
     /// The least loaded client that may send the queue's next batch.
-    fn choose_client(&self, index: usize) -> Option<usize> {
+    fn choose_client(&self, index: usize, now: Instant) -> Option<usize> {
         let queue = &self.queues[index];
-        let load = &self.brokers[queue.broker].in_flight;
+        let broker = &self.brokers[queue.broker];
+        let load = &broker.in_flight;
+        let max_batches = if broker.keeps_up(now) {
+            usize::MAX
+        } else {
+            self.policy.max_batches_per_connection
+        };
         let candidates = match queue.in_flight().front() {
             Some(batch) => batch.client..batch.client + 1,
             None => 0..self.pool.len(),
         };
         candidates
-            .filter(|&client| {
-                load[client] < self.policy.max_batches_per_connection
-                    && self.pool.can_send_queue(client, index)
-            })
+            .filter(|&client| load[client] < max_batches && self.pool.can_send_queue(client, index))
             .min_by_key(|&client| (queue.is_delayed_by(client), load[client]))
     }
 

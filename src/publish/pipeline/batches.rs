@@ -125,12 +125,15 @@ impl Pipeline {
             is_backlog: self.sender.producer.is_backlog(),
             // An open Kafka transaction waits for its commit timer.
             is_idle: !self.waits_for_kafka() && self.sender.undelivered() == 0,
+            tick: self.sender.producer.tick(),
         }
     }
 
-    /// Sets whether Postgres waits for confirmed offsets, which are then stored sooner.
+    /// Sets whether Postgres waits for confirmed offsets, which are then stored sooner. Reads then wait
+    /// for no tick.
     pub(in crate::publish) fn set_confirmation_awaited(&mut self, is_awaited: bool) {
         self.position.is_confirmation_awaited = is_awaited;
+        self.sender.producer.set_tick_suspended(is_awaited);
     }
 
     pub(in crate::publish) fn set_waiting_command(&mut self, is_waiting: bool) {

@@ -114,9 +114,9 @@ impl RunningStream<'_> {
     async fn maintain_connection(&mut self) -> Result<Instant, Failure> {
         self.reader.report_walsender(&self.session);
         let source = &mut self.reader.source;
-        source.set_read_hints(self.pipeline.read_hints());
         let is_awaited = self.context.monitor.is_synchronous() || source.is_reply_requested();
         self.pipeline.set_confirmation_awaited(is_awaited);
+        source.set_read_hints(self.pipeline.read_hints());
         self.pipeline
             .set_waiting_command(self.context.monitor.has_waiting_command());
         let has_reached = |until: Lsn| !source.in_transaction() && source.received() >= until;

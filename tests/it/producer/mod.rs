@@ -9,5 +9,6 @@ mod late_commit;
 mod many_partitions;
 mod partitioners;
 mod progress;
+mod steady;
 mod topic_changes;
 mod topics;
