@@ -175,6 +175,21 @@ impl Schema {
         self.fields().iter().position(|field| *field.name == *name)
     }
 
+    /// About the bytes that the schema keeps in memory, without its texts. A shared member counts at each use,
+    /// as it does in the texts.
+    pub(super) fn weight(&self) -> usize {
+        let members = match &self.kind {
+            Kind::Array(item) => item.weight(),
+            Kind::Map(key, value) => key.weight() + value.weight(),
+            Kind::Struct(fields) => fields
+                .iter()
+                .map(|field| field.name.len() + field.schema.weight())
+                .sum(),
+            _ => 0,
+        };
+        size_of::<Self>() + self.name.as_deref().map_or(0, str::len) + members
+    }
+
     /// The schema as JsonConverter writes it. `numeric` is its `decimal.format`, which shows in
     /// defaults only. Also the schema's identity: equal texts are equal schemas.
     pub(super) fn json(&self, numeric: bool) -> &str {

@@ -2,7 +2,7 @@
 //! by the version alone. So the first event fixes the name for all that follow. For a registered
 //! Avro schema, each event's envelope has its own name and types instead.
 
-use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -11,8 +11,10 @@ use crate::common::record::FastMap;
 use crate::records::problem::RowProblem;
 use crate::records::schema::{Field, Kind, Schema};
 
-/// Payload schemas that are remembered; beyond that many all are forgotten.
+/// Envelopes that are remembered; beyond that many all are forgotten.
 const REMEMBERED_MAX: usize = 10_000;
+/// The same for their [`Schema::weight`], because the schema of an expanded payload can have any size.
+const REMEMBERED_BYTES_MAX: usize = 32 << 20;
 
 /// Name and members of an envelope.
 type Layout<'n> = (String, Vec<(&'n str, Arc<Schema>)>);
@@ -23,12 +25,42 @@ pub(super) type Members<'n> = SmallVec<(&'n str, Arc<Schema>), 8>;
 /// An envelope, and the schemas that its members were made from.
 type ExactEnvelope = (Arc<Schema>, Vec<Arc<Schema>>);
 
+/// A map that starts over when it is full.
+#[derive(Debug)]
+struct Remembered<K, V> {
+    /// Each value with its weight.
+    entries: FastMap<K, (V, usize)>,
+    bytes: usize,
+}
+
+impl<K, V> Default for Remembered<K, V> {
+    fn default() -> Self {
+        Self {
+            entries: FastMap::default(),
+            bytes: 0,
+        }
+    }
+}
+
+impl<K: Eq + Hash, V> Remembered<K, V> {
+    fn insert(&mut self, key: K, value: V, bytes: usize) {
+        if let Some((_, replaced)) = self.entries.remove(&key) {
+            self.bytes -= replaced;
+        }
+        if self.entries.len() >= REMEMBERED_MAX || self.bytes + bytes > REMEMBERED_BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += bytes;
+        self.entries.insert(key, (value, bytes));
+    }
+}
+
 /// The envelopes of one router.
 #[derive(Debug, Default)]
 pub(super) struct Envelopes {
-    by_payload: HashMap<Box<str>, Arc<Schema>>,
-    by_version: HashMap<Option<i32>, Arc<Schema>>,
-    by_route: FastMap<Box<str>, ExactEnvelope>,
+    by_payload: Remembered<Box<str>, Arc<Schema>>,
+    by_version: Remembered<Option<i32>, Arc<Schema>>,
+    by_route: Remembered<Box<str>, ExactEnvelope>,
     /// The payload schema of the event before, and its envelope: mostly the one wanted again.
     last: Option<(Arc<Schema>, Arc<Schema>)>,
 }
@@ -45,14 +77,12 @@ impl Envelopes {
         let Some(version) = version else {
             return self.by_payload(payload, layout);
         };
-        if let Some(known) = self.by_version.get(&version) {
+        if let Some((known, _)) = self.by_version.entries.get(&version) {
             return Ok(Arc::clone(known));
         }
         let schema = build(layout()?, version)?;
-        if self.by_version.len() >= REMEMBERED_MAX {
-            self.by_version.clear();
-        }
-        self.by_version.insert(version, Arc::clone(&schema));
+        self.by_version
+            .insert(version, Arc::clone(&schema), schema.weight());
         Ok(schema)
     }
 
@@ -65,7 +95,7 @@ impl Envelopes {
         members: Members<'_>,
         name: impl FnOnce() -> String,
     ) -> Result<Arc<Schema>, RowProblem> {
-        if let Some((known, sources)) = self.by_route.get(route)
+        if let Some(((known, sources), _)) = self.by_route.entries.get(route)
             && known.version == version
             && sources.len() == members.len()
             && sources
@@ -84,11 +114,11 @@ impl Envelopes {
             sources.push(source);
         }
         let schema = build((name(), fields), version)?;
-        if self.by_route.len() >= REMEMBERED_MAX {
-            self.by_route.clear();
-        }
-        self.by_route
-            .insert(route.into(), (Arc::clone(&schema), sources));
+        self.by_route.insert(
+            route.into(),
+            (Arc::clone(&schema), sources),
+            schema.weight(),
+        );
         Ok(schema)
     }
 
@@ -103,14 +133,12 @@ impl Envelopes {
             return Ok(Arc::clone(envelope));
         }
         let identity = payload.json(false);
-        let envelope = match self.by_payload.get(identity) {
-            Some(known) => Arc::clone(known),
+        let envelope = match self.by_payload.entries.get(identity) {
+            Some((known, _)) => Arc::clone(known),
             None => {
                 let schema = build(layout()?, None)?;
-                if self.by_payload.len() >= REMEMBERED_MAX {
-                    self.by_payload.clear();
-                }
-                self.by_payload.insert(identity.into(), Arc::clone(&schema));
+                self.by_payload
+                    .insert(identity.into(), Arc::clone(&schema), schema.weight());
                 schema
             }
         };
@@ -169,6 +197,33 @@ mod tests {
             name(&optional, Some(Some(3)), "f"),
             ("e".to_owned(), Some(3))
         );
+    }
+
+    #[test]
+    fn the_schemas_of_wide_payloads_are_not_all_kept() {
+        const PAYLOADS: usize = 40;
+        for map in ["by_payload", "by_version", "by_route"] {
+            let mut envelopes = Envelopes::default();
+            let mut seen = Vec::new();
+            for number in 0..PAYLOADS {
+                let mut payload = Schema::new(Kind::String);
+                payload.name = Some(format!("{number}{}", "n".repeat(1 << 20)).into());
+                let payload = Arc::new(payload);
+                seen.push(Arc::downgrade(&payload));
+                let members = vec![("payload", Arc::clone(&payload))];
+                let envelope = if map == "by_route" {
+                    let members = members.into_iter().collect();
+                    envelopes.exact(&number.to_string(), None, members, String::new)
+                } else {
+                    let version = (map == "by_version").then_some(Some(number as i32));
+                    envelopes.schema(&payload, version, || Ok((String::new(), members)))
+                };
+                envelope.unwrap();
+            }
+            let kept = seen.iter().filter(|payload| payload.strong_count() > 0);
+            // The map starts over at the 32nd.
+            assert_eq!(kept.count(), PAYLOADS - 31, "{map}");
+        }
     }
 
     #[test]

@@ -9,6 +9,10 @@ use crate::common::record::FastMap;
 use crate::records::problem::RowProblem;
 use crate::records::schema::Schema;
 
+/// The entries of dropped schemas are also removed after schemas of this [`Schema::weight`] were added. Otherwise
+/// many small live schemas would allow as many large dropped ones.
+const SWEEP_AFTER_BYTES: usize = 4 << 20;
+
 /// Values by the address of a schema. A value must not hold that schema, or it is never removed.
 #[derive(Debug)]
 pub(super) struct SchemaCache<T> {
@@ -17,6 +21,8 @@ pub(super) struct SchemaCache<T> {
     /// At this size, the entries of dropped schemas are removed. Expanded payloads can have a new
     /// schema for each row.
     sweep_at: usize,
+    /// The weight of the schemas that were added since the last removal.
+    added_bytes: usize,
 }
 
 impl<T> Default for SchemaCache<T> {
@@ -24,6 +30,7 @@ impl<T> Default for SchemaCache<T> {
         Self {
             entries: FastMap::default(),
             sweep_at: 0,
+            added_bytes: 0,
         }
     }
 }
@@ -34,13 +41,17 @@ impl<T> SchemaCache<T> {
         schema: &Arc<Schema>,
         derive: impl FnOnce() -> Result<T, RowProblem>,
     ) -> Result<&mut T, RowProblem> {
-        if self.entries.len() >= self.sweep_at {
+        if self.entries.len() >= self.sweep_at || self.added_bytes >= SWEEP_AFTER_BYTES {
             self.entries.retain(|_, (key, _)| key.strong_count() > 0);
             self.sweep_at = 2 * self.entries.len() + 8;
+            self.added_bytes = 0;
         }
         let (_, value) = match self.entries.entry(Arc::as_ptr(schema).addr()) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert((Arc::downgrade(schema), derive()?)),
+            Entry::Vacant(entry) => {
+                self.added_bytes += schema.weight();
+                entry.insert((Arc::downgrade(schema), derive()?))
+            }
         };
         Ok(value)
     }
@@ -97,6 +108,23 @@ mod tests {
             assert_eq!(cache.get(&live, || Ok(number)), Ok(&mut 0));
             assert_eq!(*cache.get(&schema(), || Ok(number)).unwrap(), number);
             assert!(cache.entries.len() <= 12);
+        }
+    }
+
+    #[test]
+    fn large_dropped_schemas_leave_although_many_are_live() {
+        let mut cache = SchemaCache::default();
+        let live: Vec<_> = (0..1000)
+            .map(|_| Arc::new(Schema::new(Kind::String)))
+            .collect();
+        for schema in &live {
+            cache.get(schema, || Ok(())).unwrap();
+        }
+        for _ in 0..20 {
+            let mut large = Schema::new(Kind::String);
+            large.name = Some("n".repeat(1 << 20).into());
+            cache.get(&Arc::new(large), || Ok(())).unwrap();
+            assert!(cache.entries.len() <= live.len() + 4);
         }
     }
 
