@@ -126,13 +126,7 @@ impl RecordChecks {
         {
             return Ok(());
         }
-        let lookup = async {
-            // The first call fails if the topic needs smaller batches, which `run` would simply send.
-            match self.producer.prepare_for(record).await {
-                Ok(()) => Ok(()),
-                Err(_) => self.producer.prepare_for(record).await,
-            }
-        };
+        let lookup = self.producer.prepare_for(record);
         let topic = &record.topic;
         tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
             .await

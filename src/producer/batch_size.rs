@@ -14,8 +14,9 @@ use crate::common::record::Record;
 use crate::kafka::murmur2;
 
 /// The largest batch that the brokers are known to accept. Brokers compare a topic's
-/// `max.message.bytes` with whole batches, and do not report by how much one was too large. So the
-/// size is learned from rejections and kept across producers. Clones share their state.
+/// `max.message.bytes` with whole batches, and do not report by how much one was too large. So if that
+/// setting is unknown, the size is learned from rejections and kept across producers. Clones share their
+/// state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BatchSize(Arc<Mutex<Learned>>);
 

@@ -374,16 +374,6 @@ impl Client {
         }
     }
 
-    /// Fails if batches may be larger than the `bytes` that `topic` accepts, so that a new producer
-    /// uses that size.
-    pub(super) fn require_batch_size(&self, topic: &str, bytes: usize) -> Result<(), Failure> {
-        if bytes < self.batch_bytes {
-            Err(self.reduce_batch_size(topic, bytes))
-        } else {
-            Ok(())
-        }
-    }
-
     /// Limits the next producer's batches to `bytes`, and returns the retriable failure that
     /// restarts it.
     fn reduce_batch_size(&self, topic: &str, bytes: usize) -> Failure {

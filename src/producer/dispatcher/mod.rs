@@ -76,6 +76,8 @@ struct Topic {
     ledger: Option<TopicLedger>,
     /// The number of partitions that the ledger has for the topic's keys.
     key_partitions: Option<usize>,
+    /// See [`PartitionQueue::batch_limit`].
+    batch_limit: usize,
 }
 
 impl Topic {
@@ -219,6 +221,7 @@ impl Dispatcher {
                 watched: self.watch.add(Arc::clone(&name), at),
                 ledger: None,
                 key_partitions: None,
+                batch_limit: usize::MAX,
             });
         for (partition, &id) in leaders.iter().enumerate() {
             let known = self.brokers.iter().position(|broker| broker.id == id);
@@ -235,14 +238,29 @@ impl Dispatcher {
                 }
             } else {
                 topic.queues.push(self.queues.len());
-                let queue = PartitionQueue::new(
+                let mut queue = PartitionQueue::new(
                     Arc::clone(&name),
                     partition as i32,
                     leader,
                     self.policy.transport,
                 );
+                queue.batch_limit = topic.batch_limit;
                 self.queues.push(queue);
             }
+        }
+    }
+
+    /// Keeps the further batches of a known topic within the `bytes` that it accepts.
+    pub(super) fn limit_batches(&mut self, name: &str, bytes: usize) {
+        let Some(topic) = self.topics.get_mut(name) else {
+            return;
+        };
+        topic.batch_limit = bytes;
+        for &index in &topic.queues {
+            self.queues[index].batch_limit = bytes;
+        }
+        if let Transport::Batching(batching) = &self.pool.client(0).transport {
+            batching.driver.limit_batches(name.into(), bytes);
         }
     }
 

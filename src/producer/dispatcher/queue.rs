@@ -92,11 +92,11 @@ impl Batch {
 
 /// Decides where a batch ends.
 struct BatchLimits {
-    /// The client's `batch.size`.
+    /// The client's `batch.size`, or the topic's limit if that is lower.
     request_bytes: usize,
     /// See [`BEHIND_AFTER`].
     is_behind: bool,
-    /// See [`OLD_TIMESTAMP_MS`].
+    /// See [`OLD_TIMESTAMP_MS`] and [`PartitionQueue::batch_limit`].
     is_one_request: bool,
 }
 
@@ -131,6 +131,9 @@ pub(in crate::producer) struct PartitionQueue {
     pub(super) is_scheduled: bool,
     /// Since when it has had waiting records.
     pub(in crate::producer) since: Instant,
+    /// The largest batch that the topic accepts. librdkafka has one `batch.size` for all topics, and merges
+    /// the records that it holds up to that size. So with a lower limit it gets one request at a time.
+    pub(super) batch_limit: usize,
     transport: TransportKind,
     waiting: VecDeque<QueuedRecord>,
     arena: RecordArena,
@@ -159,6 +162,7 @@ impl PartitionQueue {
             broker: leader,
             is_scheduled: false,
             since: Instant::now(),
+            batch_limit: usize::MAX,
             transport,
             waiting: VecDeque::new(),
             arena: RecordArena::default(),
@@ -294,9 +298,10 @@ impl PartitionQueue {
         let avoids_overtaking = !transactional || self.last_offset.is_none();
         batch.alone = avoids_overtaking && self.may_be_unknown_producer(batch.client);
         let limits = BatchLimits {
-            request_bytes: client.batch_bytes,
+            request_bytes: client.batch_bytes.min(self.batch_limit),
             is_behind: self.since.elapsed() > BEHIND_AFTER,
-            is_one_request: self.has_old_timestamp && !transactional,
+            is_one_request: (self.has_old_timestamp && !transactional)
+                || self.batch_limit < client.batch_bytes,
         };
         let send = client.sender(&self.topic, self.partition);
         let old_before_ms = wall_clock_ms() - OLD_TIMESTAMP_MS;

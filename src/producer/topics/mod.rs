@@ -1,5 +1,6 @@
 //! Looks up or creates each topic before its first record. Errors name the topic and a remedy.
 
+mod batch_limits;
 mod bulk_creation;
 mod compressed;
 pub(super) mod limits;
@@ -25,6 +26,7 @@ use crate::kafka::{
     Creation, Inspector, Leaders, RequestError, Settings, TopicSpec, describe, failed_with,
     find_topic, list_topics, spawn_detached,
 };
+use batch_limits::TopicBatchLimits;
 use bulk_creation::create_missing;
 use retention::Retention;
 use rules::Rules;
@@ -75,6 +77,7 @@ pub(super) struct Topics {
     /// The admin client, with the time of its last use.
     admin: Option<(Inspector, Instant)>,
     freshness: Freshness,
+    batch_limits: TopicBatchLimits,
     pub(super) rules: Rules,
     pub(super) retention: Retention,
 }
@@ -97,6 +100,7 @@ impl Topics {
             lookup_settings: lookup_settings(settings),
             admin: None,
             freshness: Freshness(Instant::now()),
+            batch_limits: TopicBatchLimits::default(),
             rules: Rules::new(settings),
             retention: Retention::default(),
         }
@@ -110,7 +114,8 @@ impl Topics {
 
     /// Whether [`Topics::look_up_rules`] must be called before this record.
     pub(super) fn needs_rules_lookup(&self, record: &Record<'_>) -> bool {
-        self.rules.needs_lookup(record, self.freshness)
+        let batch_limit = self.batch_limits.get(&record.topic);
+        self.rules.needs_lookup(record, batch_limit, self.freshness)
     }
 
     /// Number of partitions of a topic that has been prepared.
@@ -146,6 +151,11 @@ impl Topics {
             Some(listed) => listed,
             None => (self.find_or_create(topic, producer).await?, Instant::now()),
         };
+        if !self.batch_limits.contains(topic) {
+            let admin = self.admin()?;
+            let listed = self.listing.as_ref().map(|(listed, _)| listed);
+            self.batch_limits.look_up(topic, listed, admin).await;
+        }
         self.lookups += 1;
         self.lookup_time += began.elapsed();
         let counted = (leaders.len() as i32, at);
@@ -236,14 +246,13 @@ impl Topics {
         Ok(found)
     }
 
-    /// Looks up the limits of the record's topic. Returns the largest batch that it accepts, if
-    /// known.
-    pub(super) async fn look_up_rules(
-        &mut self,
-        record: &Record<'_>,
-    ) -> Result<Option<usize>, Failure> {
+    /// Looks up the limits of the record's topic.
+    pub(super) async fn look_up_rules(&mut self, record: &Record<'_>) -> Result<(), Failure> {
         let admin = self.admin()?;
-        Ok(self.rules.look_up(record, &admin).await)
+        if let Some(bytes) = self.rules.look_up(record, &admin).await {
+            self.batch_limits.set(&record.topic, bytes);
+        }
+        Ok(())
     }
 
     /// Looks up the retention of `topic`, and of the topics that will probably follow: those in use, and

@@ -49,8 +49,7 @@ impl Producer {
     /// and limits that this record needs.
     ///
     /// # Errors
-    /// As [`Producer::prepare`]; `Retriable` if the topic needs smaller batches than this producer
-    /// sends.
+    /// As [`Producer::prepare`].
     pub(crate) async fn prepare_for(&mut self, record: &Record<'_>) -> Result<(), Failure> {
         self.prepare(&record.topic).await?;
         // The first result may come from a listing that predates the record's partition.
@@ -66,13 +65,16 @@ impl Producer {
         }
         if self.topics.needs_rules_lookup(record) {
             let rules = self.topics.look_up_rules(record);
-            let batch_bytes = self.dispatcher.keep_sending_during(rules).await?;
-            return match batch_bytes {
-                Some(bytes) => self.client.require_batch_size(&record.topic, bytes),
-                None => Ok(()),
-            };
+            self.dispatcher.keep_sending_during(rules).await?;
+            self.apply_batch_limit(&record.topic);
         }
         Ok(())
+    }
+
+    fn apply_batch_limit(&mut self, topic: &str) {
+        if let Some(bytes) = self.topics.batch_limits.get(topic) {
+            self.dispatcher.limit_batches(topic, bytes);
+        }
     }
 
     pub(crate) fn has_found(&self, topic: &str) -> bool {
@@ -100,6 +102,7 @@ impl Producer {
             let (leaders, at) = self.dispatcher.keep_sending_during(lookup).await?;
             self.client.add_topic(topic, &leaders);
             self.dispatcher.set_leaders(topic, &leaders, at.into());
+            self.apply_batch_limit(topic);
         }
         Ok(())
     }

@@ -3,9 +3,9 @@
 //! request even closes the connection without a response.
 //!
 //! Reading the limits needs an ACL that producing does not, and few records need them. So they are
-//! read before a record that is larger than any default, and for every topic once a record has been
-//! rejected. If they cannot be read, the broker rejects such records one at a time. Limits can
-//! change, so they are read again before they are used to reject a record.
+//! read before a record that is larger than any default or than its topic's batch limit, and for every
+//! topic once a record has been rejected. If they cannot be read, the broker rejects such records one at
+//! a time. Limits can change, so they are read again before they are used to reject a record.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -64,11 +64,22 @@ impl Rules {
         self.checks_all_topics = true;
     }
 
-    /// Whether the topic's limits must be looked up before `record` is sent or rejected.
-    pub(super) fn needs_lookup(&self, record: &Record<'_>, freshness: Freshness) -> bool {
+    /// Whether the topic's limits must be looked up before `record` is sent or rejected. `batch_limit` is the
+    /// largest batch that the topic accepted at an earlier time.
+    pub(super) fn needs_lookup(
+        &self,
+        record: &Record<'_>,
+        batch_limit: Option<usize>,
+        freshness: Freshness,
+    ) -> bool {
         match self.topics.get(record.topic.as_ref()) {
             Some((_, at)) => self.violation(record).is_some() && freshness.is_stale(*at),
-            None => self.checks_all_topics || record.size() > BATCH_BYTES,
+            None => {
+                let size = record.size();
+                self.checks_all_topics
+                    || size > BATCH_BYTES
+                    || batch_limit.is_some_and(|most| size + BATCH_OVERHEAD > most)
+            }
         }
     }
 

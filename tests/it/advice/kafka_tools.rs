@@ -38,7 +38,6 @@ fn paste(command: &str) {
 
 #[test]
 fn the_command_for_an_event_that_is_too_large_lets_it_through() {
-    // walpost finds the fault itself only in a record that is larger than any default limit.
     for (codec, bytes) in [("none", 2_000_000), ("lz4", 500_000)] {
         let mut scene = Scene::new("too_large");
         let limit = [("max.message.bytes", "100000")];

@@ -108,23 +108,28 @@ fn a_record_too_large_for_its_topic_is_poison() {
     stops_or_skips(&mut scene, &connector, &large, &[&topic]);
 }
 
+/// Publishes event 0, before which walpost reads the topic's limit, and then lowers that limit.
+fn lower_limit_unnoticed(scene: &mut Scene, bytes: &str) {
+    scene.event("k", 0);
+    scene.tail("order").exactly(1);
+    let limit = [("max.message.bytes", bytes)];
+    scene.kafka.set_topic(&scene.topic("order"), &limit);
+}
+
 /// Only the broker knows that it refuses; what is behind in the same partition waits all the same.
 #[test]
 fn nothing_overtakes_a_record_that_the_broker_refuses() {
     let mut scene = Scene::new("poison");
-    scene
-        .kafka
-        .create_topic(&scene.topic("order"), 1, &[("max.message.bytes", "50000")]);
-    let mut walpost = scene.start();
-    walpost.stop();
-    // A backlog, so that many batches are under way at once.
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    let mut walpost = scene.start().allowing("max.message.bytes");
+    lower_limit_unnoticed(&mut scene, "50000");
+    // One large transaction, so that many batches are under way at once.
     scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)
          select 'order', 'k', jsonb_build_object('n', n, 's',
                 (select string_agg(md5((n * i)::text), '') from generate_series(1, case n when 300 then 5000 else 60 end) i))
          from generate_series(1, 3000) n order by n",
     );
-    let mut walpost = walpost.again().allowing("max.message.bytes");
     walpost.expect_exit(4, &["max.message.bytes"]);
     let records = scene.records("order");
     let mut numbers: Vec<i64> = records
@@ -133,7 +138,7 @@ fn nothing_overtakes_a_record_that_the_broker_refuses() {
         .collect();
     numbers.sort_unstable();
     numbers.dedup();
-    let before: Vec<i64> = (1..300).collect();
+    let before: Vec<i64> = (0..300).collect();
     assert_eq!(numbers, before, "published behind a refused record");
 }
 
@@ -150,8 +155,7 @@ fn nothing_overtakes_the_first_record_of_a_partition() {
     let mut scene = Scene::on("first", Postgres::shared(), kafka);
     scene.sql("alter table outbox add place int");
     let topic = scene.topic("order");
-    let limit = [("max.message.bytes", "50000")];
-    scene.kafka.create_topic(&topic, 2, &limit);
+    scene.kafka.create_topic(&topic, 2, &[]);
     let connector = scene
         .connector()
         .set(
@@ -175,6 +179,10 @@ fn nothing_overtakes_the_first_record_of_a_partition() {
     insert(&mut scene, 0, 0, 1);
     let mut tail = Tail::new(&scene.kafka.direct_bootstrap(), &[&topic]).fed_by(scene.origin());
     tail.at_least(1);
+    // Only the broker knows a limit that is lowered after the topic's first record.
+    scene
+        .kafka
+        .set_topic(&topic, &[("max.message.bytes", "50000")]);
     // Answers take long enough for several requests to be on their way.
     relay.set(Weather::Delay(Duration::from_millis(200)));
     insert(&mut scene, 1, 1, 5000);
@@ -383,10 +391,10 @@ fn restarts_repeat_nothing_of_the_transaction_that_holds_the_event() {
 fn restarts_repeat_nothing_before_an_event_that_the_broker_refuses() {
     let mut scene = Scene::new("poison");
     let topic = scene.topic("order");
-    let limit = [("max.message.bytes", "100000")];
-    scene.kafka.create_topic(&topic, 3, &limit);
+    scene.kafka.create_topic(&topic, 3, &[]);
     let mut walpost = scene.start();
     walpost.allow("max.message.bytes");
+    lower_limit_unnoticed(&mut scene, "100000");
     insert_in_the_midst(&mut scene, &large(ID, "order", 10_000));
     walpost.expect_exit(4, &[ID, "max.message.bytes"]);
     let before = numbers(&scene).len();
@@ -451,8 +459,7 @@ fn rows_that_the_broker_would_refuse_do_not_each_repeat_the_snapshot() {
     let limit = [("max.message.bytes", "100000")];
     scene.kafka.create_topic(&scene.topic("order"), 1, &limit);
     fill_with_large(&mut scene, 10_000);
-    let published = published_by_snapshot(&mut scene);
-    assert!(published <= 1_000, "one refusal is enough: {published}");
+    assert_eq!(published_by_snapshot(&mut scene), 500, "a small limit");
 }
 
 /// The broker closes the connection without an answer, each time.

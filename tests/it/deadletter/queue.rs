@@ -391,11 +391,14 @@ fn with_exactly_once_delivery_a_record_that_kafka_refuses_is_a_letter_once() {
 
 /// Of four events in one burst Kafka refuses the second; it and the last are letters.
 fn letters_of_a_refusal(scene: &mut Scene, worker: &Worker, connector: &Connector) -> Walpost {
-    let limit = [("max.message.bytes", "100000")];
-    scene.kafka.create_topic(&scene.topic("order"), 1, &limit);
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
     let mut walpost = start_with(worker, connector);
     walpost.allow("max.message.bytes");
     scene.event("a", 1);
+    // Only the broker knows a limit that is lowered after the topic's first record.
+    scene.tail("order").exactly(1);
+    let limit = [("max.message.bytes", "100000")];
+    scene.kafka.set_topic(&scene.topic("order"), &limit);
     walpost.signal(Signal::STOP);
     scene.sql(&large(20_000));
     scene.event("b", 3);
@@ -442,6 +445,44 @@ fn an_event_that_is_too_large_after_compression_costs_no_restart_and_no_duplicat
             assert_eq!(numbers(&scene.records("order")), published);
             let log = walpost.log();
             assert_eq!(log.matches("rereading").count(), 0, "{log}");
+            walpost.stop();
+        }
+    }
+}
+
+#[test]
+fn a_topic_with_a_small_limit_costs_no_restart_and_no_duplicate() {
+    // Each event of the second half whose number ends in 00 or 50 is too large. The small events before
+    // them would exceed the limit as one batch.
+    const EVENTS: &str = "insert into outbox (aggregatetype, aggregateid, payload)
+        select 'order', case when large then 'large' || n else 'k' end,
+               jsonb_build_object('n', n, 's', (select string_agg(md5(n || '.' || i), '')
+                   from generate_series(1, case when large then 1500 else 8 end) i))
+        from generate_series(1, 5000) n, lateral (select n > 2500 and n % 50 = 0 as large) kind
+        order by n";
+    let (dead, published): (Vec<i64>, Vec<i64>) =
+        (1..=5000_i64).partition(|n| *n > 2500 && n % 50 == 0);
+    for transport in Transport::ALL {
+        for exactly_once in [false, true] {
+            let mut scene = Scene::new("letters");
+            let order = scene.topic("order");
+            let limit = [("max.message.bytes", "20000")];
+            scene.kafka.create_topic(&order, 1, &limit);
+            let connector = tolerant(&scene)
+                .transport(transport)
+                .set("producer.override.compression.type", "lz4");
+            let mut walpost = start_with(&scene.worker_for(exactly_once), &connector);
+            scene.sql(EVENTS);
+            let position = scene.position();
+            scene.wait_confirmed(position);
+            assert_eq!(lettered(letters(&scene).exactly(dead.len())), dead);
+            let written =
+                consumer::read_as(&scene.kafka.bootstrap(), &[&order], Isolation::Uncommitted);
+            assert_eq!(numbers(&written), published);
+            let log = walpost.log();
+            for restart in ["rereading", "reading again"] {
+                assert_eq!(log.matches(restart).count(), 0, "{log}");
+            }
             walpost.stop();
         }
     }

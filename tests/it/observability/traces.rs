@@ -174,8 +174,7 @@ fn a_record_that_kafka_refuses_says_so_in_its_trace() {
     let port = ports::free();
     let collector = Collector::start(port, None);
     let mut scene = Scene::new("traces");
-    let limit = [("max.message.bytes", "100000")];
-    scene.kafka.create_topic(&scene.topic("loan"), 1, &limit);
+    scene.kafka.create_topic(&scene.topic("loan"), 1, &[]);
     let source = source(&mut scene).set("errors.tolerance", "all");
     let endpoint = format!("http://127.0.0.1:{port}/v1/traces");
     let mut walpost = start(
@@ -184,6 +183,11 @@ fn a_record_that_kafka_refuses_says_so_in_its_trace() {
         &[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", &endpoint)],
     );
     walpost.allow("max.message.bytes");
+    // Only the broker knows a limit that is lowered after the topic's first record.
+    scene.sql(&event("NEW", "null"));
+    scene.tail("loan").exactly(1);
+    let limit = [("max.message.bytes", "100000")];
+    scene.kafka.set_topic(&scene.topic("loan"), &limit);
     scene.sql(&format!(
         "insert into outbox (aggregatetype, aggregateid, payload, traceparent)
          select 'loan', 'L', jsonb_build_array(string_agg(md5(n::text), '')), '{REFUSED}'

@@ -25,10 +25,9 @@ struct Stage {
 impl Stage {
     fn start(partitions: i32, configure: impl Fn(Connector) -> Connector) -> Self {
         let scene = Scene::new("partitions");
-        let limit = [("max.message.bytes", "50000")];
         scene
             .kafka
-            .create_topic(&scene.topic("order"), partitions, &limit);
+            .create_topic(&scene.topic("order"), partitions, &[]);
         let gateway = Gateway::to(&scene.kafka);
         let worker = scene
             .worker()
@@ -136,6 +135,12 @@ fn the_pool_grows_under_load_and_shrinks_when_idle() {
 fn nothing_overtakes_a_rejected_record_on_another_client() {
     let mut stage = Stage::start(24, with_pool);
     stage.write_until_logged(r#""clients":3"#);
+    // Only the broker knows a limit that is lowered after the topic's first record.
+    let limit = [("max.message.bytes", "50000")];
+    stage
+        .scene
+        .kafka
+        .set_topic(&stage.scene.topic("order"), &limit);
     let before = stage.written;
     stage.scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)

@@ -129,7 +129,7 @@ fn complete_transactions_are_committed_if_kafka_keeps_rejecting_a_later_one() {
     }
 }
 
-/// The record is below any default limit, so at each start the broker is the first to reject it.
+/// The record is below any default limit, and too large for its topic also after compression.
 fn restarts_repeat_nothing_with_compression(exactly_once: bool, same_transaction: bool) {
     let mut scene = Scene::new("progress");
     let connector = streaming(&mut scene).set("producer.override.compression.type", "lz4");

@@ -109,6 +109,7 @@ impl<R: Record + 'static> EventLoop<R> {
         match command {
             Command::AddTopic(topic) if is_running => self.machine.add_topic(&topic),
             Command::AddTopic(_) => {}
+            Command::LimitBatches { topic, bytes } => self.machine.limit_batches(topic, bytes),
             Command::MoveLeader {
                 topic,
                 partition,

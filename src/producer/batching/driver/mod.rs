@@ -73,6 +73,10 @@ struct Call {
 
 enum Command<R> {
     AddTopic(FoundTopic),
+    LimitBatches {
+        topic: Arc<str>,
+        bytes: usize,
+    },
     MoveLeader {
         topic: Arc<str>,
         partition: i32,
@@ -132,6 +136,13 @@ impl<R: Record + Send + 'static> Driver<R> {
     /// Adds a topic to the round, ahead of its first records.
     pub(crate) fn add_topic(&self, topic: FoundTopic) {
         self.round.lock().push(Command::AddTopic(topic));
+    }
+
+    /// Adds the largest batch that a topic accepts to the round, ahead of the records that it applies to.
+    pub(crate) fn limit_batches(&self, topic: Arc<str>, bytes: usize) {
+        self.round
+            .lock()
+            .push(Command::LimitBatches { topic, bytes });
     }
 
     /// Ends the round with a change of leader that another client has seen.

@@ -31,6 +31,11 @@ impl<R: Record> Machine<R> {
         }
     }
 
+    /// Keeps the topic's further batches within `bytes`, unless one record is larger.
+    pub(crate) fn limit_batches(&mut self, topic: Arc<str>, bytes: usize) {
+        self.partitions.batch_limits.insert(topic, bytes);
+    }
+
     pub(super) fn poll_lookup(&mut self, now: Now) {
         if self.lookup.deadline().is_some_and(|at| at <= now.instant) {
             self.lookup.on_timeout();

@@ -115,11 +115,12 @@ impl Leader {
         let mut included = Vec::new();
         let mut batches = Vec::new();
         while let Some(index) = self.next_partition(partitions, now) {
+            let batch_bytes = partitions.batch_bytes(index, config);
             let partition = &mut partitions[index];
             let overhead = partition_overhead(&partition.topic);
             // A batch is not cut to the remaining space, or the same partition could get only that
             // remainder in every request. It goes first in the next request instead.
-            let max_bytes = config.batch_bytes.min(capacity.saturating_sub(overhead));
+            let max_bytes = batch_bytes.min(capacity.saturating_sub(overhead));
             let batch = partition.next_batch(max_bytes, sealer, now);
             bytes += overhead + batch.size();
             if bytes > capacity && !included.is_empty() && !bug!(UnlimitedRequest) {

@@ -14,6 +14,8 @@ pub(super) struct PartitionIndex(usize);
 pub(super) struct Partitions<R> {
     all: Vec<Partition<R>>,
     by_topic: BTreeMap<Arc<str>, BTreeMap<i32, PartitionIndex>>,
+    /// The largest batch that each topic accepts, where that is known.
+    pub(super) batch_limits: BTreeMap<Arc<str>, usize>,
     /// Zero, except in tests.
     pub(super) first_sequence: i32,
 }
@@ -23,6 +25,7 @@ impl<R: Record> Partitions<R> {
         Self {
             all: Vec::new(),
             by_topic: BTreeMap::new(),
+            batch_limits: BTreeMap::new(),
             first_sequence: 0,
         }
     }
@@ -49,6 +52,12 @@ impl<R: Record> Partitions<R> {
             .or_default()
             .insert(number, index);
         index
+    }
+
+    /// The largest batch that may be sent to a partition.
+    pub(super) fn batch_bytes(&self, index: PartitionIndex, config: &Config) -> usize {
+        let limit = self.batch_limits.get(&self.all[index.0].topic);
+        limit.map_or(config.batch_bytes, |&bytes| bytes.min(config.batch_bytes))
     }
 
     pub(super) fn of_topic(&self, topic: &str) -> Vec<PartitionIndex> {
