@@ -14,6 +14,37 @@ pub(super) struct Suspect {
     pub(super) recent: bool,
 }
 
+/// Every batch but the last has at least this many suspects.
+const MIN_SUSPECTS: usize = 5_000;
+
+/// Roughly the memory in which a suspect is judged, without its key and its states.
+const SUSPECT_BYTES: usize = 600;
+
+/// Suspects that are judged together.
+#[derive(Default)]
+struct SuspectBatch {
+    suspects: Vec<Suspect>,
+    /// An estimate of the memory in which they are judged.
+    bytes: usize,
+}
+
+impl SuspectBatch {
+    fn push(&mut self, suspect: Suspect, sides: &KeySides) {
+        let state_bytes: usize = [&sides.business, &sides.log, &sides.read]
+            .into_iter()
+            .flatten()
+            .map(|side| side.state.as_ref().map_or(0, String::len))
+            .sum();
+        // A lookup copies the key into its list, its statement and its results.
+        self.bytes += SUSPECT_BYTES + 5 * suspect.key.len() + state_bytes;
+        self.suspects.push(suspect);
+    }
+
+    fn is_full(&self, max_bytes: usize) -> bool {
+        self.suspects.len() >= MIN_SUSPECTS && self.bytes >= max_bytes
+    }
+}
+
 /// The pass.
 pub(super) struct Comparison {
     scope: ComparedSides,
@@ -64,19 +95,24 @@ impl Comparison {
         })
     }
 
-    /// Up to `limit` suspects; fewer are the last.
-    pub(super) async fn suspects(&mut self, limit: usize) -> Result<Vec<Suspect>, Failure> {
-        let mut suspects = Vec::new();
-        while suspects.len() < limit
+    /// Whether all keys have been compared.
+    pub(super) fn is_done(&self) -> bool {
+        self.source.key().is_none() && self.read.as_ref().and_then(ScanHead::key).is_none()
+    }
+
+    /// The next suspects: as many as can be judged in about `max_bytes`, but at least [`MIN_SUSPECTS`].
+    pub(super) async fn suspects(&mut self, max_bytes: usize) -> Result<Vec<Suspect>, Failure> {
+        let mut batch = SuspectBatch::default();
+        while !batch.is_full(max_bytes)
             && let Some((key, sides)) = self.next().await?
         {
             self.keys += 1;
             let recent = sides.business.is_some();
             if judge(&sides, self.scope, recent) != KeyVerdict::Agreed {
-                suspects.push(Suspect { key, recent });
+                batch.push(Suspect { key, recent }, &sides);
             }
         }
-        Ok(suspects)
+        Ok(batch.suspects)
     }
 
     /// The next key of all, with what every side has of it.
@@ -99,5 +135,39 @@ impl Comparison {
             _ => QueryStates::default(),
         };
         Ok(Some((key, KeySides::new(source, read))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reconcile::BATCH_BYTES;
+    use crate::reconcile::verdict::VersionedState;
+
+    fn full_batch(state_bytes: usize, max_bytes: usize) -> usize {
+        let sides = KeySides {
+            business: Some(VersionedState {
+                version: Some(1),
+                state: Some("s".repeat(state_bytes)),
+            }),
+            ..KeySides::default()
+        };
+        let mut batch = SuspectBatch::default();
+        while !batch.is_full(max_bytes) {
+            let suspect = Suspect {
+                key: "O-1001".to_owned(),
+                recent: true,
+            };
+            batch.push(suspect, &sides);
+        }
+        batch.suspects.len()
+    }
+
+    #[test]
+    fn a_batch_has_as_many_suspects_as_its_memory_allows() {
+        assert!(full_batch(10, BATCH_BYTES) > 100_000);
+        assert!(full_batch(4_000, BATCH_BYTES) * 4_000 < BATCH_BYTES);
+        assert_eq!(full_batch(100_000, BATCH_BYTES), MIN_SUSPECTS);
+        assert_eq!(full_batch(10, 0), MIN_SUSPECTS);
     }
 }

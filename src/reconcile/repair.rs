@@ -71,6 +71,11 @@ impl Repairs {
         })
     }
 
+    /// Whether the run only compares.
+    pub(super) fn is_empty(&self) -> bool {
+        self.log.is_none() && self.read.is_none()
+    }
+
     /// Plans the statements, for `walpost check`.
     pub(super) async fn check(&self) -> Result<Outcome, Failure> {
         let mut unplanned = Vec::new();
