@@ -89,6 +89,9 @@ async fn read_tables(
         .step(Step::walpost("Show the cause and its remedy", &["check"]));
         warn!(LogCode::TableWithheld, message = warning.as_field());
     }
+    // Thousands of empty tables may precede the rows. An empty outbox is still checked for its columns.
+    reader.omits_empty_tables = connector.change_events.is_some();
+    reader.ignores_rewrites = true;
     let mut reader = Rows::new(reader, connector).await?;
     while printer.remaining > 0 && reader.ask().await? {
         match reader.next_event()? {

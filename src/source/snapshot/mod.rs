@@ -73,6 +73,8 @@ pub(crate) struct SnapshotReader {
     /// Set for a sample, which may miss the rows of a table that is rewritten meanwhile, and for a table
     /// that was checked beforehand.
     pub(crate) ignores_rewrites: bool,
+    /// Set for a sample, whose reader would look up every announced table in the catalog.
+    pub(crate) omits_empty_tables: bool,
     /// Each table is locked before its statement runs, and released after its rows.
     locks_each_table: bool,
     locks: SnapshotLocks,
@@ -234,6 +236,7 @@ impl SnapshotReader {
             unchecked: Vec::new(),
             releases_locks: false,
             ignores_rewrites: false,
+            omits_empty_tables: false,
             locks_each_table: false,
             locks: SnapshotLocks::default(),
             blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
@@ -539,10 +542,18 @@ impl SnapshotReader {
     }
 
     pub(super) fn step(&mut self) -> Result<Option<Step>, Failure> {
-        if let Some(step) = self.announce_table() {
+        // The first table is always announced, because a row's record says whether another table came before.
+        let awaits_row = self.omits_empty_tables && self.progress.tables_done > 0;
+        if !awaits_row && let Some(step) = self.announce_table() {
             return Ok(Some(step));
         }
         while let Some(frame) = self.connection.peek()? {
+            if awaits_row
+                && frame.tag == b'D'
+                && let Some(step) = self.announce_table()
+            {
+                return Ok(Some(step));
+            }
             self.connection.buffer.consume(&frame);
             match frame.tag {
                 b'D' => {
@@ -564,7 +575,9 @@ impl SnapshotReader {
                 }
                 b'T' => {
                     self.describe(frame.body)?;
-                    return Ok(self.announce_table());
+                    if !awaits_row {
+                        return Ok(self.announce_table());
+                    }
                 }
                 b'E' => {
                     let error = self.connection.error(&frame)?;

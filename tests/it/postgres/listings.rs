@@ -1,8 +1,9 @@
-//! How often a running connector lists the catalog.
+//! How often a running connector, or `preview`, reads the catalog.
 
 use std::sync::Arc;
 
 use crate::changes::{ORDERS, connector};
+use crate::support::command::run_files;
 use crate::support::pause::Pauses;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
@@ -93,4 +94,26 @@ fn a_verification_run_lists_the_catalog_once_unless_it_changes_meanwhile() {
     assert_eq!(listings(&scene, &[VERIFY]), [4, 4]);
     run.release();
     walpost.stop();
+}
+
+#[test]
+fn preview_does_not_look_up_the_empty_tables_before_its_rows() {
+    let mut scene = Scene::bare("listings", logging_postgres(), Kafka::shared());
+    scene.sql(&format!(
+        "{ORDERS}; insert into orders values (1, 'a'), (2, 'b')"
+    ));
+    for number in 1..=5 {
+        scene.sql(&format!("create table empty{number} (id int primary key)"));
+    }
+    let connector = connector(&scene).set("table.include.list", "public.empty.,public.orders");
+    run_files(&["preview"], &scene.worker(), &[&connector])
+        .expect(0)
+        .says(&["first_in_data_collection"]);
+    // The first table, and the one with rows.
+    let lookups = count(
+        &scene,
+        &["walpost preview"],
+        "AS partitioned, c.relreplident",
+    );
+    assert_eq!(lookups, 2);
 }
