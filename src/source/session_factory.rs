@@ -25,8 +25,18 @@ impl SessionFactory {
         purpose: &str,
     ) -> Result<(Session, SourceConnector), Failure> {
         let (session, connector) = self.open(pinned, purpose).await?;
-        let (inventory, _) = Inventory::read(&session, &connector, &self.ownership.all()).await?;
-        Ok((session, connector.following(inventory.renamed)))
+        let connector = self.with_current_names(&session, connector).await?;
+        Ok((session, connector))
+    }
+
+    /// Gives the connector from [`Self::open`] the current table names.
+    pub(super) async fn with_current_names(
+        &self,
+        session: &Session,
+        connector: SourceConnector,
+    ) -> Result<SourceConnector, Failure> {
+        let (inventory, _) = Inventory::read(session, &connector, &self.ownership.all()).await?;
+        Ok(connector.following(inventory.renamed))
     }
 
     /// [`Self::connect`] for work that also needs the selected tables, with the listing that has shown their names.

@@ -7,7 +7,9 @@ use super::connector_api::{Answer, ConnectorApi, TableSelection};
 use super::snapshot::{Outcome, render};
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
-use crate::config::syntax::key_list::{self, ListedKey, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS};
+use crate::config::syntax::key_list::{
+    self, ListedKey, MAX_DRY_RUN_BYTES, MAX_DRY_RUN_KEYS, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS,
+};
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::worker::http::snapshot_bodies::{InvalidKey, KeyLookup, Receipt};
 
@@ -43,7 +45,7 @@ pub(super) async fn snapshot_keys(
 
     let mut outcome = Outcome::default();
     let mut absent = 0;
-    for batch in &batches {
+    for batch in split(&keys, MAX_DRY_RUN_KEYS, MAX_DRY_RUN_BYTES).map_err(in_file)? {
         absent += send(batch, 0, true).await?.into_body::<KeyLookup>()?.absent;
     }
     if absent > options.max_deletes {
@@ -96,15 +98,23 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Splits the keys into the largest requests.
-pub(super) fn batches(mut keys: &[ListedKey]) -> Result<Vec<&[ListedKey]>, String> {
+pub(super) fn batches(keys: &[ListedKey]) -> Result<Vec<&[ListedKey]>, String> {
+    split(keys, MAX_REQUEST_KEYS, MAX_REQUEST_BYTES)
+}
+
+fn split(
+    mut keys: &[ListedKey],
+    max_keys: usize,
+    max_bytes: usize,
+) -> Result<Vec<&[ListedKey]>, String> {
     let mut batches = Vec::new();
     while let Some((line, _)) = keys.first() {
         let mut bytes = 0;
         let fits = |(_, key): &&ListedKey| {
             bytes += key_list::key_bytes(key);
-            bytes <= MAX_REQUEST_BYTES
+            bytes <= max_bytes
         };
-        let length = keys.iter().take(MAX_REQUEST_KEYS).take_while(fits).count();
+        let length = keys.iter().take(max_keys).take_while(fits).count();
         if length == 0 {
             return Err(format!("line {line} has a key of more than 48 KiB"));
         }

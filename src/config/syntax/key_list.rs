@@ -14,6 +14,10 @@ use crate::common::decoding::{Decoded, NOT_UTF8};
 pub(crate) const MAX_REQUEST_KEYS: usize = 1_000;
 pub(crate) const MAX_REQUEST_BYTES: usize = 48 << 10;
 
+/// A dry run stores nothing, so it may have as many keys as safely fit into the body of a request.
+pub(crate) const MAX_DRY_RUN_KEYS: usize = 10_000;
+pub(crate) const MAX_DRY_RUN_BYTES: usize = 400 << 10;
+
 pub(crate) const DEFAULT_MAX_DELETES: u64 = 100;
 
 const DELIMITERS: [u8; 4] = *b",\t;|";

@@ -29,6 +29,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const PREFER_INDEXES: &str =
     "SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off";
 
+/// Undoes [`PREFER_INDEXES`] for a listing, which reads whole catalogs.
+const ALLOW_SCANS: &str = "RESET enable_seqscan; RESET enable_hashjoin; RESET enable_mergejoin";
+
 /// `age` counts from the next id. A snapshot's `xmax` only follows the newest finished transaction.
 const NEXT_XID: &str = "SELECT (x + age((x % 4294967296)::text::xid)) % 4294967296 \
     FROM txid_snapshot_xmax(txid_current_snapshot()) x";
@@ -69,10 +72,16 @@ pub(crate) enum Answer {
     Outdated,
 }
 
-/// The session that plans one table after another. Opening it reads the names of all tables.
+/// The session that plans one table after another.
 struct PlanningSession {
     session: Session,
+    /// The connector with the session's credentials.
     connector: SourceConnector,
+    /// The same with the table names that the stream uses. The first plan after each listing reads them.
+    following: Option<SourceConnector>,
+    /// The last plan was for named keys. Their client may send another request at once, so the session also serves
+    /// the next listing.
+    is_for_keys: bool,
     last_used: Instant,
 }
 
@@ -141,34 +150,48 @@ impl ChunkReader {
         }
     }
 
-    /// A session for the catalog, and the connector with the table names that the stream uses.
-    async fn session(&self) -> Result<(Session, SourceConnector), Failure> {
-        let (session, connector) = self.sessions.connect(&self.connector, PURPOSE).await?;
-        let renamed = connector.tables.renamed.clone();
-        Ok((session, follow_outboxes(&connector, self.routing, renamed)))
+    async fn open_session(&self) -> Result<PlanningSession, Failure> {
+        let (session, connector) = self.sessions.open(&self.connector, PURPOSE).await?;
+        Ok(PlanningSession {
+            session,
+            connector,
+            following: None,
+            is_for_keys: false,
+            last_used: Instant::now(),
+        })
     }
 
     async fn plan(&mut self, label: &str, wanted: &Wanted) -> Result<Answer, Failure> {
         let Some(&position) = self.positions.get(label) else {
             return Ok(Answer::Outdated);
         };
-        let (session, connector) = if let Some(open) = self.planning.take() {
-            (open.session, open.connector)
+        let mut open = if let Some(open) = self.planning.take() {
+            open
         } else {
             // Both connections must have the same credentials and role settings.
             self.chunks.disconnect().await;
-            let (session, connector) = self.session().await?;
+            self.open_session().await?
+        };
+        let session = &open.session;
+        let connector = if let Some(following) = open.following.take() {
+            following
+        } else {
+            let connector = self
+                .sessions
+                .with_current_names(session, open.connector.clone())
+                .await?;
             session.run("configure the session", PREFER_INDEXES).await?;
-            (session, connector)
+            follow_outboxes(&connector, self.routing, connector.tables.renamed.clone())
         };
         let table = &self.listed.tables[position];
-        let Some(plan) = Plan::new(&session, &connector, table, wanted).await? else {
+        let Some(plan) = Plan::new(session, &connector, table, wanted).await? else {
             return Ok(Answer::Outdated);
         };
         self.planning = Some(PlanningSession {
-            session,
-            connector,
+            following: Some(connector),
+            is_for_keys: matches!(wanted, Wanted::Keys(_)),
             last_used: Instant::now(),
+            ..open
         });
         self.chunks.begin_table(&plan).await;
         Ok(Answer::Plan(Arc::new(plan)))
@@ -198,16 +221,30 @@ impl ChunkReader {
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
             Command::List { known, checked } => {
-                // Its table names must not be older than the list.
-                self.planning = None;
-                let (session, connector) = self.sessions.open(&self.connector, PURPOSE).await?;
+                let mut open = match self.planning.take() {
+                    Some(open) if open.is_for_keys => {
+                        open.session
+                            .run("configure the session", ALLOW_SCANS)
+                            .await?;
+                        open
+                    }
+                    _ => self.open_session().await?,
+                };
+                // The table names of a plan must not be older than the list.
+                open.following = None;
+                let session = &open.session;
                 let stream = StreamTables {
                     own: self.sessions.ownership.all(),
                     checked: checked.as_deref(),
                 };
-                let mut captured =
-                    streamed_tables(&session, &connector, self.routing, self.shape_of, &stream)
-                        .await?;
+                let mut captured = streamed_tables(
+                    session,
+                    &open.connector,
+                    self.routing,
+                    self.shape_of,
+                    &stream,
+                )
+                .await?;
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;
@@ -215,13 +252,14 @@ impl ChunkReader {
                     if let Some(known) = &known
                         && !table.is_outbox
                     {
-                        find_empty_parts(&session, table, known).await;
+                        find_empty_parts(session, table, known).await;
                     }
                 }
                 // Names with dots can share a label, which then stands for the first table.
                 let tables = captured.tables.iter().enumerate().rev();
                 self.positions = tables.map(|(at, it)| (it.label.clone(), at)).collect();
                 self.listed = Arc::new(captured);
+                self.planning = open.is_for_keys.then_some(open);
                 Ok(Answer::Tables(Arc::clone(&self.listed), next_xid))
             }
             Command::Plan { table, wanted } => Box::pin(self.plan(&table, &wanted)).await,

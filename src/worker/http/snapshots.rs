@@ -21,7 +21,7 @@ use super::users::AuthenticatedUser;
 use crate::admin::named_keys::{KeyOptions, Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
 use crate::config::syntax::key_list::{
-    DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
+    DEFAULT_MAX_DELETES, MAX_DRY_RUN_KEYS, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
 use crate::observability::{ConcernKind, MarkedTable};
 use crate::publish::requests::SnapshotReceipt;
@@ -57,8 +57,11 @@ impl Selection<Box<RawValue>> {
             Some(_) if is_stop || self.condition.is_some() => {
                 Some("keys go with neither a stop nor a condition")
             }
+            Some(keys) if self.dry_run => {
+                (keys.len() > MAX_DRY_RUN_KEYS).then_some("it has more than 10,000 keys")
+            }
             Some(keys) if keys.len() > MAX_REQUEST_KEYS => Some(TOO_MANY_KEYS),
-            Some(keys) => (keys.is_empty() && !self.dry_run).then_some("it names no key"),
+            Some(keys) => keys.is_empty().then_some("it names no key"),
         }
     }
 }
@@ -132,7 +135,7 @@ async fn change<const IS_STOP: bool>(
         // Postgres may spell a key longer than the client did.
         let groups = &found.named.groups;
         let bytes: usize = groups.iter().flat_map(|it| &it.keys).map(key_bytes).sum();
-        if bytes > 4 * MAX_REQUEST_BYTES {
+        if !selection.dry_run && bytes > 4 * MAX_REQUEST_BYTES {
             return Err(invalid(TOO_MANY_KEYS));
         }
         let absent = found.absent;

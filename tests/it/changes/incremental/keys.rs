@@ -85,6 +85,28 @@ fn missed_deletes_are_published_in_batches_and_only_within_the_limit() {
 }
 
 #[test]
+fn the_requests_for_a_long_list_share_a_dry_run_and_a_reading_connection() {
+    const NEXT: &str = "select nextval('connections')";
+    let mut scene = scene("long_list");
+    scene.sql(
+        "insert into orders select generate_series(1, 3000);
+         create sequence connections; grant usage on sequence connections to public",
+    );
+    let count = format!("{NEXT} where current_setting('application_name') = 'walpost snapshot'");
+    let connector = without_rows(&scene).set("database.initial.statements", &count);
+    let mut walpost = start(&scene, &connector);
+    let before = scene.number(NEXT).unwrap();
+    let keys: String = (1..=3000).map(|id| format!("{id}\n")).collect();
+    snapshot(&scene, &mut walpost, "public.orders", &keys, &[]).expect(0);
+    assert_eq!(tail(&scene, "orders").complete().len(), 3000);
+    // The key's columns, the dry run and three lookups take one each, and all chunks another. That one is
+    // replaced if the machine stalls.
+    let connections = scene.number(NEXT).unwrap() - before - 1;
+    assert!((6..=7).contains(&connections), "{connections}");
+    walpost.stop();
+}
+
+#[test]
 fn postgres_spells_each_key_and_a_wrong_one_publishes_nothing() {
     const LIVE: &str = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
     let mut scene = scene("spelling");
@@ -253,6 +275,10 @@ fn a_table_is_refused_if_a_delete_could_hit_another_row() {
     for (mut body, cause) in [
         (json!({ "keys": [] }), "names no key"),
         (json!({ "keys": vec![1; 1001] }), "more than 1,000 keys"),
+        (
+            json!({ "keys": vec![1; 10_001], "dry_run": true }),
+            "more than 10,000 keys",
+        ),
         (
             json!({ "keys": [1], "condition": "true" }),
             "neither a stop nor",
