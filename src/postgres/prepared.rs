@@ -1,7 +1,7 @@
 //! Statements that the server reads once and runs often, with values beside the text.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use bytes::BytesMut;
@@ -231,6 +231,23 @@ impl Prepared {
         let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|value| value as _).collect();
         self.answered(self.session.client.query(&self.handle, &values))
             .await
+    }
+
+    /// As [`Prepared::rows`], but `rows` also keeps those that came before an error.
+    pub(super) async fn rows_into(
+        &self,
+        values: &[Option<&str>],
+        rows: &mut Vec<Row>,
+    ) -> Result<(), Failure> {
+        let values: Vec<Text<'_>> = values.iter().copied().map(Text).collect();
+        let reading = async move {
+            let mut stream = pin!(self.session.client.query_raw(&self.handle, values).await?);
+            while let Some(row) = poll_fn(|context| stream.as_mut().poll_next(context)).await {
+                rows.push(row?);
+            }
+            Ok::<_, tokio_postgres::Error>(())
+        };
+        self.answered(reading).await
     }
 
     /// Runs it and hands its rows over as they come; the server waits where nobody takes them.

@@ -233,6 +233,18 @@ impl Query {
         .await
     }
 
+    /// As [`Query::rows`]. On a direct connection, `rows` also keeps those that came before an error.
+    pub(crate) async fn rows_into(
+        &self,
+        values: &[Option<&str>],
+        rows: &mut Vec<Row>,
+    ) -> Result<(), Failure> {
+        match &self.prepared {
+            Some(prepared) => prepared.rows_into(values, rows).await,
+            None => self.rows(values).await.map(|all| rows.extend(all)),
+        }
+    }
+
     /// Runs it for each list of values, pipelined, and returns the results in order.
     pub(crate) async fn run_each<'v, V: AsRef<[Option<&'v str>]>>(
         &self,

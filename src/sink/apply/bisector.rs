@@ -24,7 +24,7 @@ impl RollbackBudget {
     }
 
     /// Whether an event was poison recently.
-    pub(in crate::sink) fn is_reduced(&self) -> bool {
+    fn is_reduced(&self) -> bool {
         self.events < self.max_events
     }
 

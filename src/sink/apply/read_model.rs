@@ -4,8 +4,9 @@
 //! Each statement ends with Sync, so that `idle_in_transaction_session_timeout` applies.
 //!
 //! A temporary function applies a whole batch. Events get individual statements in a session's
-//! first transaction, after a slow or failed one, while poison is expected, and without the `TEMPORARY`
-//! privilege. So do the events of a sink that keeps the headers and value of waiting events.
+//! first transaction, after a slow one, after an error that names no event, and without the `TEMPORARY`
+//! privilege. So do an event that is tried alone after an error, and the events of a sink that keeps the
+//! headers and value of waiting events.
 //!
 //! COMMIT is sent only after every statement has succeeded.
 
@@ -46,7 +47,7 @@ pub(in crate::sink) struct ReadModel {
     apply: Query,
     /// `accept` and `apply` in one statement, where a temporary function is possible.
     combined: Option<Query>,
-    /// Whether to use `combined` next: the last transaction was fast and had no error.
+    /// Whether to use `combined` next: the last transaction was fast, and had no error or named its event.
     use_combined: AtomicBool,
     /// See [`Self::skipping_gaps`].
     skips_gaps: bool,
@@ -86,7 +87,8 @@ pub(in crate::sink) struct Applied {
 /// Why a transaction failed.
 pub(in crate::sink) struct Rejection {
     pub(in crate::sink) failure: Failure,
-    /// The batch index of the event that caused the failure, if known.
+    /// The batch index of the event that caused the failure, if known. Among several events, it is only
+    /// the likely one; see [`suspect`].
     pub(in crate::sink) index: Option<usize>,
     /// The rejected event, if it came from `inbox_waiting`. `index` is then the event that released
     /// it.
@@ -172,8 +174,8 @@ impl ReadModel {
         &self.db
     }
 
-    /// Gives each event of the next transaction its own statement. An error of the combined statement
-    /// names no event, so the batch would be sent a second time.
+    /// Gives the next transaction's only event its own statement. The combined statement cannot name the
+    /// first event, so it would be sent a second time.
     pub(in crate::sink) fn expect_poison(&self) {
         self.use_combined.store(false, Ordering::Relaxed);
     }
@@ -243,14 +245,17 @@ impl ReadModel {
         combined.take_if(|_| crate::common::sabotage::is("split"));
         loop {
             let began = Instant::now();
-            let rejection = match self.transaction(combined, changes, events, removed).await {
-                Ok(applied) => {
-                    let timeout = self.sink.database.query_timeout;
-                    let use_combined =
-                        timeout.is_zero() || began.elapsed() < timeout / TIMEOUT_DIVISOR;
-                    self.use_combined.store(use_combined, Ordering::Relaxed);
-                    return Ok(applied);
-                }
+            let outcome = self.transaction(combined, changes, events, removed).await;
+            let is_named = outcome
+                .as_ref()
+                .is_err_and(|it| it.index.is_some() && it.failure.class() == Class::Poison);
+            if outcome.is_ok() || is_named {
+                let timeout = self.sink.database.query_timeout;
+                let is_fast = timeout.is_zero() || began.elapsed() < timeout / TIMEOUT_DIVISOR;
+                self.use_combined.store(is_fast, Ordering::Relaxed);
+            }
+            let rejection = match outcome {
+                Ok(applied) => return Ok(applied),
                 Err(rejection) => rejection,
             };
             let failure = &rejection.failure;
@@ -260,7 +265,7 @@ impl ReadModel {
                 return Err(rejection);
             }
             // Retry with one statement per event, to find out which event the server rejects.
-            if combined.take().is_none() || !is_refusal(failure) {
+            if is_named || combined.take().is_none() || !is_refusal(failure) {
                 let mut rejection = rejection;
                 rejection.failure =
                     targets::name_too_short_columns(&self.db, &self.sink, rejection.failure)
@@ -282,16 +287,17 @@ impl ReadModel {
     ) -> Result<Applied, Box<Rejection>> {
         let batch = inbox::encode_batch(&self.sink, events)?;
         let batch = [Some(batch.as_str())];
+        let mut rows = Vec::new();
         let pipeline = async {
             tokio::join!(biased;
                 self.offsets.write(changes),
                 changes.blocks.write(&self.db, &self.sink),
                 self.remove_waiting(removed),
                 self.adopt_legacy_ids(events),
-                combined.unwrap_or(&self.accept).rows(&batch),
+                combined.unwrap_or(&self.accept).rows_into(&batch, &mut rows),
             )
         };
-        let (advanced, blocks, removed, adopted, rows) = self.db.begin(pipeline).await?;
+        let (advanced, blocks, removed, adopted, accepted) = self.db.begin(pipeline).await?;
         if !advanced? {
             return Err(Fenced::failure().into());
         }
@@ -302,7 +308,13 @@ impl ReadModel {
             }
             return Err(failure.into());
         }
-        let rows = removed.and(adopted).and(rows).map_err(explain_collision)?;
+        if let Err(failure) = removed.and(adopted).and(accepted) {
+            return Err(Box::new(Rejection {
+                failure: explain_collision(failure),
+                index: suspect(&rows, events.len()),
+                waited: None,
+            }));
+        }
         #[cfg(feature = "sabotage")]
         if crate::common::sabotage::is("split") {
             self.db.commit().await?;
@@ -532,6 +544,16 @@ fn explain_collision(failure: Failure) -> Failure {
         ),
         _ => failure,
     }
+}
+
+/// The batch index of the event at which the combined statement has probably failed. The server sends a
+/// row for each event that it has applied, so the suspect follows the last of `rows`.
+///
+/// The guess is wrong if the inbox has skipped that event, or the last one has released another. One of the
+/// next attempts then fails at its first or last event, which gives no suspect and so individual statements.
+fn suspect(rows: &[Row], count: usize) -> Option<usize> {
+    let last_place = usize::try_from(rows.last()?.get::<_, i64>(0)).ok()?;
+    (last_place < count).then_some(last_place)
 }
 
 /// Maps the rows that the inbox returned to the events to apply.

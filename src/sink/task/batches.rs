@@ -202,6 +202,9 @@ impl Task {
                 .iter()
                 .filter(|it| it.block.is_none());
             let records = Vec::from_iter(records);
+            if count == 1 {
+                self.read_model()?.expect_poison();
+            }
             let began = SystemTime::now();
             let rejection =
                 match self.block_on(self.apply_in_transaction(&changes, &records, &removed.events))
@@ -293,11 +296,7 @@ impl Task {
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let began = SystemTime::now();
         self.warn_of_mismatches(&events);
-        let read_model = self.read_model()?;
-        if self.rollback_budget.is_reduced() {
-            read_model.expect_poison();
-        }
-        let applied = read_model.apply(changes, &events, removed).await?;
+        let applied = self.read_model()?.apply(changes, &events, removed).await?;
         self.record_metrics(&events, records, &applied);
         self.emit_spans(records, began, None);
         Ok(())

@@ -118,7 +118,8 @@ fn poison_events_send_the_rest_of_their_batch_a_bounded_number_of_times() {
     let mut scene = scene("bounded");
     scene.sql(RULES);
     scene.sql(
-        "create sequence accepted;
+        "alter table effect add together boolean default (current_query() like '%pg_temp%');
+         create sequence accepted;
          create function count_row() returns trigger language plpgsql as
              $$ begin perform nextval('accepted'); return new; end $$;
          create trigger count_row before insert on inbox for each row
@@ -145,6 +146,9 @@ fn poison_events_send_the_rest_of_their_batch_a_bounded_number_of_times() {
     assert_eq!(scene.number(OVERTAKING), Some(0));
     let mixed = scene.number(ACCEPTED).unwrap();
     assert!((5000..=3 * 5000).contains(&mixed), "{mixed}");
+    // Most events between the poison ones still share a statement.
+    let together = scene.number("select count(*) from effect where together");
+    assert!(together > Some(4900 / 2), "{together:?}");
 
     for n in 5000..5300 {
         send(n, &format!("P{n}"), "LOST");
