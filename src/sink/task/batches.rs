@@ -183,6 +183,8 @@ impl Task {
             bisector.record_rejected(1, Some(batch.offset_after(1) - 1));
         }
         let mut removed = RemovedEvents::default();
+        // How many of the next records have had their keys looked up since the last rejected event.
+        let mut looked_up = 0;
         while !batch.records.is_empty() && !self.is_stopping() {
             self.report(assignment);
             let count = if removed.events.is_empty() {
@@ -192,8 +194,11 @@ impl Task {
                 // Later records must find the blocks of the removed events.
                 1
             };
-            if !self.follow_blocks(&mut batch.records[..count])? {
-                continue;
+            if count > looked_up {
+                if !self.follow_blocks(&mut batch.records[..count])? {
+                    continue;
+                }
+                looked_up = count;
             }
             let mut changes = OffsetChanges::default();
             let advance = batch.prepare(count, &self.context.sink, &mut changes);
@@ -218,6 +223,7 @@ impl Task {
                         if let Some(blocked) = &mut batch.blocked {
                             blocked.barrier.record_progress();
                         }
+                        looked_up -= count;
                         bisector.record_applied(count);
                         self.rollback_budget.record_applied(count);
                         removed = RemovedEvents::default();
@@ -239,6 +245,7 @@ impl Task {
             // A wait for a parent leaves the budget alone: without shared transactions, more children would wait.
             self.rollback_budget.record_poison();
             self.reject_first(assignment, batch, *rejection, &mut removed, began)?;
+            looked_up = 0;
         }
         Ok(())
     }
