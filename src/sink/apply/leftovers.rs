@@ -124,6 +124,8 @@ pub(in crate::sink) async fn apply(
             break;
         }
         let events: Vec<&Event<'_>> = due.iter().collect();
+        // The message of a rejection names the event, so a guess is not enough.
+        read_model.apply_next_individually();
         match read_model.apply(&changes, &events, &due).await {
             Ok(applied) => count += applied.effects.len(),
             Err(rejection) => return Err(stop_at(*rejection, &due)),

@@ -174,9 +174,8 @@ impl ReadModel {
         &self.db
     }
 
-    /// Gives the next transaction's only event its own statement. The combined statement cannot name the
-    /// first event, so it would be sent a second time.
-    pub(in crate::sink) fn expect_poison(&self) {
+    /// Gives each event of the next transaction its own statement, whose error names it exactly.
+    pub(in crate::sink) fn apply_next_individually(&self) {
         self.use_combined.store(false, Ordering::Relaxed);
     }
 

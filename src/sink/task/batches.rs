@@ -208,7 +208,8 @@ impl Task {
                 .filter(|it| it.block.is_none());
             let records = Vec::from_iter(records);
             if count == 1 {
-                self.read_model()?.expect_poison();
+                // It is probably poison, and the combined statement would send it a second time.
+                self.read_model()?.apply_next_individually();
             }
             let began = SystemTime::now();
             let rejection =
