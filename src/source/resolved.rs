@@ -134,17 +134,14 @@ impl ResolvedTable {
             .await
     }
 
-    /// For the relation of a snapshot, whose `names` are known.
-    pub(crate) async fn read_as(
+    /// For the relation of a snapshot, whose `description` and `names` are known.
+    pub(super) async fn read_as(
         session: &Session,
         connector: &SourceConnector,
         relation: &Relation,
+        description: Description,
         names: &RuleNames,
     ) -> Result<Self, Failure> {
-        let options = connector.change_events.as_ref();
-        let hints = Hints::default();
-        let catalog = Catalog::new(session);
-        let description = catalog.description(relation, options, &hints).await?;
         let table = Self::for_snapshot(connector, relation, description, names);
         table
             .with_unqualified_rules(session, connector, relation)

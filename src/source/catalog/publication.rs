@@ -244,7 +244,16 @@ impl Catalog<'_> {
         connector: &SourceConnector,
         oid: u32,
     ) -> Result<Publication, Failure> {
-        let own = oid_array([oid]);
+        self.publication_for_tables(connector, &[oid]).await
+    }
+
+    /// [`Catalog::publication_for_table`] for several tables.
+    pub(crate) async fn publication_for_tables(
+        self,
+        connector: &SourceConnector,
+        oids: &[u32],
+    ) -> Result<Publication, Failure> {
+        let own = oid_array(oids.iter().copied());
         let relatives = format!(
             "ARRAY(({}) UNION ({}))",
             with_ancestors(&own),

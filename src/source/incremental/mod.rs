@@ -18,6 +18,7 @@
 //!   a tie would skip rows.
 
 mod ambiguity;
+mod basis;
 mod connection;
 mod cursor;
 mod empty_tables;
@@ -33,6 +34,7 @@ mod statistics;
 mod visibility;
 mod window;
 
+pub(crate) use basis::PlanBasis;
 pub(crate) use connection::{ChunkConnection, is_transient};
 pub(crate) use cursor::{Step, TableCursor};
 pub(crate) use partition_tree::{LocatedKey, reader_of, rows_through};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::basis::{Attribute, PlanBasis, definition, limits};
 use super::order::ColumnOrder;
 use super::partition_tree::{PartitionTree, reader_of, rows_through, without_children};
 use super::{Key, Range, Wanted, key_of};
@@ -11,20 +12,13 @@ use crate::common::log::LogCode;
 use crate::common::xid::Xid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
-use crate::postgres::{
-    Connection, Doing, LockTimeout, LockWait, Purpose, Session, identifier, literal,
-};
+use crate::postgres::{Connection, Doing, LockWait, Purpose, Session, identifier, literal};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
 use crate::source::tables::{CapturedTable, Exposure, usable_key};
-
-/// No lock outlasts these, also if this process freezes. Row estimates may call for JIT, which takes longer
-/// than a chunk.
-const LIMITS: &str = "SET statement_timeout = '30s'; \
-    SET idle_in_transaction_session_timeout = '10s'; SET jit = off";
 
 pub(crate) struct Plan {
     pub(crate) oid: u32,
@@ -65,25 +59,6 @@ pub(crate) struct Plan {
     wanted_rows: String,
 }
 
-/// A column's name, type, type modifier and collation.
-type Attribute = (String, u32, i32, u32);
-
-/// An SQL expression for what a plan depends on: a JSON array of attributes, files, and keys and publications.
-/// A rewrite can change any value without an event. The files of new partitions do not count.
-///
-/// The casts in `ORDER BY` keep a session without `enable_sort` from scanning a whole catalog in the order of its OIDs.
-fn definition(oid: u32) -> String {
-    let tree = with_descendants(&oid_array([oid]));
-    format!(
-        "json_build_array(ARRAY(SELECT json_build_array(attname, atttypid::bigint, atttypmod, \
-         attcollation::bigint) FROM pg_attribute WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped \
-         ORDER BY attnum), (SELECT coalesce(sum(relfilenode::bigint), 0) FROM pg_class \
-         WHERE oid = ANY (ARRAY({tree})) AND relfilenode NOT IN (0, oid)), concat((SELECT relreplident FROM pg_class WHERE oid = {oid}), \
-         ARRAY(SELECT (indexrelid, indisreplident) FROM pg_index WHERE indrelid = {oid} AND indisunique \
-         ORDER BY indexrelid::bigint), ARRAY(SELECT oid FROM pg_publication_rel WHERE prrelid = {oid} ORDER BY oid::bigint)))::text"
-    )
-}
-
 impl Plan {
     /// `None` if the table must be listed again.
     pub(crate) async fn new(
@@ -92,32 +67,35 @@ impl Plan {
         captured: &CapturedTable,
         wanted: &Wanted,
     ) -> Result<Option<Self>, Failure> {
-        const ATTEMPT: &str = "read the table's definition";
+        let basis = PlanBasis::read(session, connector, &[captured.origin.oid]).await?;
+        Self::from_basis(session, connector, &basis, captured, wanted).await
+    }
+
+    /// [`Plan::new`] for one of the tables that `basis` was read for, in the same `session`.
+    pub(crate) async fn from_basis(
+        session: &Session,
+        connector: &SourceConnector,
+        basis: &PlanBasis,
+        captured: &CapturedTable,
+        wanted: &Wanted,
+    ) -> Result<Option<Self>, Failure> {
         let catalog = Catalog::new(session);
         let oid = captured.origin.oid;
-        let limits = format!("{}; {LIMITS}", LockTimeout::Long.for_session());
-        // Read first, so that a change during the other queries leads to another plan.
-        let sql = format!("{limits}; SELECT {}, pg_is_in_recovery()", definition(oid));
-        let row = session.row(ATTEMPT, &sql).await?;
-        let defined = row.get(0).unwrap_or_default();
-        let (attributes, files, _): (Vec<Attribute>, u64, String) =
-            serde_json::from_str(defined)
-                .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
-        let oids = [oid];
-        // Joined queries share their round trips.
-        let (publication, mut tables) = tokio::try_join!(
-            catalog.publication_for_table(connector, oid),
-            catalog.tables(&oids),
-        )?;
-        tables.retain(|table| publication.sends(table) && table.label() == captured.label);
-        let Some(table) = tables.first() else {
+        let publication = &basis.publication;
+        let table = basis.tables.iter().find(|table| table.oid == oid);
+        let (Some(table), Some(defined)) = (table, basis.definitions.get(&oid)) else {
             return Ok(None);
         };
-        if Exposure::of(table, &publication) != captured.exposure {
+        if !publication.sends(table)
+            || table.label() != captured.label
+            || Exposure::of(table, publication) != captured.exposure
+        {
             return Ok(None);
         }
-        let index = usable_key(table, &publication)
-            .map_err(|no_key| Failure::config(no_key.to_string()))?;
+        let attributes = &defined.attributes;
+        let files = defined.files;
+        let index =
+            usable_key(table, publication).map_err(|no_key| Failure::config(no_key.to_string()))?;
         let key = Vec::from_iter(index.key_columns().cloned());
         let user = &connector.database.user;
         let mut tree = None;
@@ -137,11 +115,18 @@ impl Plan {
             .filter(|it| sent.iter().any(|column| column.name == it.0));
         let mut relation = relation(table, captured, sent);
         let names = RuleNames::of(table, &connector.tables);
+        let options = connector.change_events.as_ref();
+        let mut description = basis.types.description(&relation, table, options)?;
+        description.is_partitioned = table.partitioned;
         let (resolved, search_path, orders) = tokio::try_join!(
-            ResolvedTable::read_as(session, connector, &relation, &names),
+            ResolvedTable::read_as(session, connector, &relation, description, &names),
             search_path(session, oid, &index.name, user),
             ColumnOrder::read(session, oid, &index.name),
         )?;
+        // The table or its index has been dropped or renamed since the basis was read.
+        if orders.is_empty() {
+            return Ok(None);
+        }
         if let Some(schema) = orders
             .iter()
             .find_map(|order| order.denied_schema.as_deref())
@@ -152,7 +137,7 @@ impl Plan {
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
         let filter = catalog
-            .row_filters_within(LockWait::brief(), &publication, &tables)
+            .row_filters_within(LockWait::brief(), publication, std::slice::from_ref(table))
             .await?
             .remove(&oid);
         let all_rows = rows_through(table, reader);
@@ -184,12 +169,13 @@ impl Plan {
             rule_names: names,
             key_positions: key.iter().filter_map(position).collect(),
             order: order + &String::from_iter(orders.iter().map(ColumnOrder::deviation)),
-            key_types: key_types(&key, &attributes),
-            is_standby: row.get(1) == Some("t"),
+            key_types: key_types(&key, attributes),
+            is_standby: basis.is_standby,
             label: table.label(),
             database: connector.database.clone(),
             settings: format!(
-                "{limits}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
+                "{}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
+                limits(),
                 reader.row_security
             ),
             lock: format!(
@@ -200,8 +186,8 @@ impl Plan {
                 "to_regclass({})::oid = {} AND {} = {} AND {} AND {}",
                 literal(&reader.qualified()),
                 reader.oid,
-                definition(oid),
-                literal(defined),
+                definition(&oid.to_string()),
+                literal(&defined.text),
                 shows_all_rows(reader.oid),
                 tree.as_ref().map_or("true", |it| it.is_current.as_str())
             ),

@@ -70,11 +70,15 @@ use crate::observability::MarkedTable;
 use crate::offset::{ExistingRowsLoss, Offset, SnapshotState};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
+use crate::source::incremental::PlanBasis;
 use crate::source::tables::{captured_tables, outdated_topics};
 use crate::start::{Policy, Purpose, StartupFacts, gather, known_in, listing_in};
 
 /// How often a table is compared if its definition keeps changing.
 const MAX_ROUNDS: usize = 3;
+
+/// How many units share their catalog queries. More would save little, and leave more time for a migration.
+const UNITS_PER_BASIS: usize = 50;
 
 const UNPUBLISHED: &str = "it is not in the publication, or has just been dropped or renamed";
 const UNSTEADY: &str = "it was altered, rewritten or truncated during each try";
@@ -287,11 +291,22 @@ impl<'w> Comparison<'w> {
         let mut ends = blocking(move || reader.end_offsets(&names)).await?;
         let mut tables = Vec::new();
         let mut outdated = BTreeSet::new();
-        for (unit, topic) in candidates {
-            match inspection.prepare(&session, unit, topic).await? {
-                Prepared::Table(table) => tables.push(*table),
-                Prepared::Refused(refusal) => refuse(unit.label(), refusal),
-                Prepared::Outdated => _ = outdated.insert(unit.label().to_owned()),
+        for batch in candidates.chunks(UNITS_PER_BASIS) {
+            let oids: Vec<u32> = batch
+                .iter()
+                .flat_map(|(unit, _)| unit.tables())
+                .map(|table| table.origin.oid)
+                .collect();
+            let basis = PlanBasis::read(&session, connector, &oids).await?;
+            for &(unit, ref topic) in batch {
+                match inspection
+                    .prepare(&session, &basis, unit, topic.clone())
+                    .await?
+                {
+                    Prepared::Table(table) => tables.push(*table),
+                    Prepared::Refused(refusal) => refuse(unit.label(), refusal),
+                    Prepared::Outdated => _ = outdated.insert(unit.label().to_owned()),
+                }
             }
         }
         if tables.is_empty() {

@@ -23,7 +23,7 @@ use crate::common::xid::Xid;
 use crate::config::{Converter, SourceConnector};
 use crate::postgres::Session;
 use crate::records::{ValueLayout, delete_refusal, fixed_change_topic};
-use crate::source::incremental::{Plan, Wanted};
+use crate::source::incremental::{Plan, PlanBasis, Wanted};
 use crate::source::tables::{CapturedTable, CapturedTables, OutdatedTopics, snapshot_exclusion};
 use crate::source::{LastListing, LostRestriction};
 
@@ -185,13 +185,15 @@ impl<'c> Inspection<'c> {
         }
     }
 
+    /// `basis` must have the unit's tables.
     pub(super) async fn prepare(
         &self,
         session: &Session,
+        basis: &PlanBasis,
         unit: &'c Unit<'c>,
         topic: String,
     ) -> Result<Prepared<'c>, Failure> {
-        match self.prepare_unit(session, unit, topic).await {
+        match self.prepare_unit(session, basis, unit, topic).await {
             Err(failure) if failure.class() == Class::Config => {
                 let cause = if failure.code() == LogCode::PostgresPrivilegeMissing {
                     RefusalCause::LacksPrivilege
@@ -207,6 +209,7 @@ impl<'c> Inspection<'c> {
     async fn prepare_unit(
         &self,
         session: &Session,
+        basis: &PlanBasis,
         unit: &'c Unit<'c>,
         topic: String,
     ) -> Result<Prepared<'c>, Failure> {
@@ -217,7 +220,7 @@ impl<'c> Inspection<'c> {
         let mut tables = Vec::new();
         for table in unit.tables() {
             match self
-                .try_prepare(session, unit, table, &others, topic.clone())
+                .try_prepare(session, basis, unit, table, &others, topic.clone())
                 .await?
             {
                 Prepared::Table(table) => tables.push(*table),
@@ -311,13 +314,15 @@ impl<'c> Inspection<'c> {
     async fn try_prepare(
         &self,
         session: &Session,
+        basis: &PlanBasis,
         unit: &'c Unit<'c>,
         captured: &'c CapturedTable,
         others: &[CapturedTable],
         topic: String,
     ) -> Result<Prepared<'c>, Failure> {
         let connector = self.connector;
-        let Some(plan) = Plan::new(session, connector, captured, &Wanted::All).await? else {
+        let plan = Plan::from_basis(session, connector, basis, captured, &Wanted::All).await?;
+        let Some(plan) = plan else {
             return Ok(Prepared::Outdated);
         };
         if let Some(cause) = delete_refusal(connector, &plan, others) {

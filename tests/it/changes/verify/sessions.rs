@@ -1,4 +1,4 @@
-//! How many sessions a comparison opens.
+//! How many sessions a comparison opens, and how often it reads the catalog.
 
 use super::{Site, counts, every_table};
 use crate::changes::scene_on;
@@ -51,4 +51,30 @@ fn tables_share_a_session_unless_they_need_other_settings() {
         sessions(&stale, PLANNING) <= sessions(&equal, PLANNING) + 2,
         "{stale}"
     );
+}
+
+#[test]
+fn tables_share_the_queries_for_their_definitions() {
+    let postgres = Postgres::private(&[("log_statement", "all"), ("log_line_prefix", "%a: ")]);
+    let mut scene = scene_on("definitions", postgres);
+    // Each table has other columns, so that the definition of another one would cause a difference.
+    for (n, kind) in ["int", "text", "numeric(8, 2)", "boolean"]
+        .iter()
+        .enumerate()
+    {
+        scene.sql(&format!(
+            "create table t{n} (id{n} int primary key, note {kind}); insert into t{n} values (1, '1')"
+        ));
+    }
+    let worker = scene.worker();
+    let connector = every_table(&scene);
+    let mut site = Site::start(scene, worker, connector);
+
+    let log = log_of_comparison(&mut site, "verified", "4 equal");
+    let queries_for_columns = log
+        .lines()
+        .filter(|line| line.starts_with(PLANNING) && line.contains("AS missing_value"))
+        .count();
+    // One lists the tables, and one serves all their plans.
+    assert_eq!(queries_for_columns, 2);
 }
