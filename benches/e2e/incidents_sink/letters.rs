@@ -42,7 +42,9 @@ pub(super) fn memory(stage: &Stage) {
         walpost.stop();
 
         let (list, time, peak) = sink.dlq(&["list"]);
-        assert_eq!(list.lines().count(), usize::try_from(letters).unwrap());
+        // An indented line continues the one above.
+        let entries = list.lines().filter(|line| !line.starts_with(' '));
+        assert_eq!(entries.count(), usize::try_from(letters).unwrap());
         print_peak(letters, "dlq list", time, peak);
 
         let (time, peak) = replay(&mut sink, letters);
