@@ -36,17 +36,18 @@ pub(super) async fn replay(
     }
     match (failure, count, blocked) {
         (Some(failure), ..) => {
-            let end = if notes.is_empty() && blocked == 0 {
-                ""
-            } else {
-                "\nnot replayed"
-            };
-            let done = Settled::Replayed {
-                count,
-                blocked,
-                notes,
-            };
-            Err(failure.within(&format!("{done}{end}")))
+            // A summary is one line, so the rest of the result goes into the details.
+            let mut failure = failure.within(&format!("replayed {}", letters(count)));
+            if blocked > 0 {
+                failure = failure.detail(format!(
+                    "The replay left {} blocked by earlier records of the same key.",
+                    letters(blocked)
+                ));
+            }
+            for note in notes {
+                failure = failure.detail(format!("{note}."));
+            }
+            Err(failure)
         }
         (None, 0, 0) => Err(notes.pop().map_or_else(none, Failure::config)),
         (None, 0, _) => Err(all_blocked(blocked)),

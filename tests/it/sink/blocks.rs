@@ -167,7 +167,9 @@ fn later_events_follow_a_dead_letter_and_are_replayed_in_order() {
         .says(&["poison key=A id=A2", "order key=A id=A3"]);
     it.fix();
     (it.run("dlq replay --id A3").expect(2)).says(&["blocked behind an earlier one"]);
-    (it.run("dlq replay --all").expect(4)).says(&["replayed 2", "left 1 dead letter", "A4"]);
+    let replay = it.run("dlq replay --all").expect(4);
+    let replay = replay.says(&["replayed 2", "left 1 dead letter", "A4"]);
+    assert!(!replay.text().contains("\\u000a"), "{replay:?}");
     it.expect("A", "A1 A2 A3");
     it.run("dlq discard --id A4").expect(0);
     it.expect_blocks(1);
