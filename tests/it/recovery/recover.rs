@@ -118,7 +118,7 @@ fn wait_until_awaited(outbox: &mut Outbox, xid: i64) {
 }
 
 /// The slot's creation waits for `first` and then for `second`, and ends while `third` is open. Its snapshot takes
-/// `xmax` from `second` and `xmin` from `third`, so it sees the savepoint of `first` although that is not below `xmax`.
+/// `xmax` from `second` and `xmin` from `third`, so it sees the savepoints of `first` although they are not below `xmax`.
 #[test]
 fn a_savepoint_beyond_the_xmax_of_the_new_slot_is_recovered() {
     // Any other commit would raise `xmax`.
@@ -139,12 +139,16 @@ fn a_savepoint_beyond_the_xmax_of_the_new_slot_is_recovered() {
     wait_until_awaited(&mut outbox, first_xid);
     second.batch_execute("begin").unwrap();
     let second_xid = assign_xid(&mut second);
-    let in_savepoint = format!("savepoint s; {}; commit", insert("outbox", 4..=6));
+    // The id of the outer savepoint equals `xmax`, and that of the inner one exceeds it.
+    let in_savepoint = format!(
+        "savepoint a; savepoint b; {}; commit",
+        insert("outbox", 4..=6)
+    );
     first.batch_execute(&in_savepoint).unwrap();
     wait_until_awaited(&mut outbox, second_xid);
     third.batch_execute("begin").unwrap();
     let third_xid = assign_xid(&mut third);
-    assert_eq!(third_xid, second_xid + 2, "only the savepoint is between");
+    assert_eq!(third_xid, second_xid + 3, "only the savepoints are between");
     second.batch_execute("commit").unwrap();
     wait::until("the slot is created", wait::SOON, || {
         outbox.scene.confirmed().is_some()
