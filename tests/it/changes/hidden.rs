@@ -400,6 +400,32 @@ fn a_detached_partition_keeps_the_rules_of_its_root_across_a_restart() {
 }
 
 #[test]
+fn a_partition_that_was_published_as_its_root_gets_no_snapshot_after_a_detach() {
+    let mut scene = scene("detached_from_root");
+    scene.sql(ITEM);
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "insert into item values (4, 'marker', 'marker');
+         create publication {name} for all tables with (publish_via_partition_root)"
+    ));
+    create_topics(&scene, &["item", "item_b", "copied"]);
+    let connector = hiding(&scene)
+        .set("publication.autocreate.mode", "disabled")
+        .set("publish.via.partition.root", "true")
+        .set("column.rule.mismatch.strategy", "warn");
+    start(&scene, &connector).stop();
+    scene.sql("alter table item detach partition item_b");
+    scene.sql("create table copied (like item including all); insert into copied values (1)");
+
+    let mut walpost = start(&scene, &connector);
+    walpost.wait_complaint(&["public.item_b.ssn", "takes no snapshot of the table"]);
+    // A table that is merely new is published.
+    tail(&scene, "copied").at_least(1);
+    assert_eq!(summary(tail(&scene, "item_b").complete()), "");
+    walpost.stop();
+}
+
+#[test]
 fn dropped_subpartitions_keep_the_rules_and_a_renamed_table_its_exclusion() {
     let mut scene = scene("nested");
     scene.sql(ITEM);

@@ -43,6 +43,8 @@ pub(in crate::source::tables) struct RestrictionRows {
     /// The types of the columns, if there are transforms to probe.
     types: Option<Types>,
     unmatched: Vec<UnmatchedRule>,
+    /// The OIDs for [`SeenTable::may_be_detached`].
+    possibly_detached: HashSet<u32>,
 }
 
 impl RestrictionRows {
@@ -57,6 +59,10 @@ impl RestrictionRows {
         }
         if connector.routing.columns.mismatch.fails {
             rows.unmatched = unmatched_rules(catalog, connector).await?;
+        } else if connector.change_events.is_some() {
+            let oids = tables.iter().map(|table| table.oid);
+            let detached = catalog.possibly_detached(oids, None).await?;
+            rows.possibly_detached = detached.into_iter().collect();
         }
         Ok(rows)
     }
@@ -266,6 +272,7 @@ fn see(
     let columns = table.columns.iter();
     seen.catalog = columns.map(|it| (it.number, it.name.clone())).collect();
     seen.membership = Some(membership);
+    seen.may_be_detached = rows.possibly_detached.contains(&table.oid);
     Ok(seen)
 }
 

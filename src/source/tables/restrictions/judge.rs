@@ -124,12 +124,14 @@ impl<'a> Judge<'a> {
             return None;
         }
         let fails = self.connector.routing.columns.mismatch.fails;
+        // The first that is seen of a renamed root may be a new partition. A partition that was published under
+        // its root's name is first seen when it is detached.
+        let may_continue_a_root =
+            earlier.is_empty() && (seen.names.len() > 1 || seen.may_be_detached);
         let mut columns = Vec::new();
         for (column, treatment) in seen.shown_columns() {
             let doubt = self.doubt(seen, &earlier, column, treatment);
-            // The first that is seen of a renamed root may be a new partition.
-            let may_have_lost =
-                |doubt: &Doubt| doubt.is_loss() || (earlier.is_empty() && seen.names.len() > 1);
+            let may_have_lost = |doubt: &Doubt| doubt.is_loss() || may_continue_a_root;
             if let Some(doubt) = doubt.filter(|it| fails || may_have_lost(it)) {
                 let path = seen.path(&column.name);
                 columns.push(UndecidedColumn { path, doubt });

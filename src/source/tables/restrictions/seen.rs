@@ -23,6 +23,8 @@ pub(crate) struct SeenTable {
     pub(super) unsent: Vec<String>,
     /// `None` unless the publication was looked up.
     pub(super) membership: Option<Membership>,
+    /// It may be a detached partition. Only a listing under `column.rule.mismatch.strategy=warn` finds that out.
+    pub(super) may_be_detached: bool,
 }
 
 /// Which of a table's columns can reach Kafka.
