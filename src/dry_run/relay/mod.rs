@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
+
 pub(crate) use self::compare::{Comparison, Likeness, MarkerDoubt};
 
 use self::compare::Evidence;
@@ -25,7 +27,7 @@ use self::poison::PoisonRows;
 use super::{Prediction, Router};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::SourceConnector;
+use crate::config::{KafkaProperties, SourceConnector};
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
 use crate::postgres::row::Cell;
@@ -108,10 +110,11 @@ impl RelaySample {
         let names: BTreeSet<_> = names.chain(topics.iter().take(MAX_TOPICS)).collect();
         let names: Vec<String> = names.into_iter().cloned().collect();
         let records = RECORDS_PER_TOPIC * MAX_TOPICS / names.len().max(MAX_TOPICS);
-        (sample.keys, sample.evidence.topics) = read_topics(connector, &names, records).await;
+        (sample.keys, sample.evidence.topics) =
+            read_topics(&connector.delivery.producer, &names, records).await;
         if !sample.evidence.has_run && sample.evidence.finds_no_row() {
             let others = other_topics(connector, &names, &sample.evidence.sent).await;
-            (_, sample.evidence.other_topics) = read_topics(connector, &others, 2 * ROWS).await;
+            sample.evidence.other_topics = read_each(&connector.delivery.producer, others).await;
         }
         sample
     }
@@ -227,14 +230,14 @@ fn columns(change: &Change<'_>) -> BTreeMap<String, Vec<u8>> {
 }
 
 async fn read_topics(
-    connector: &SourceConnector,
+    producer: &KafkaProperties,
     names: &[String],
     records: usize,
 ) -> (Samples, BTreeMap<String, Topic>) {
     if names.is_empty() {
         return Default::default();
     }
-    let read = sample_records(&connector.delivery.producer, names, records, Topic::add);
+    let read = sample_records(producer, names, records, Topic::add);
     let (keys, mut topics) = read.await.unwrap_or_else(|failure| {
         let keys = Samples::from([(names.join(", "), Err(failure))]);
         (keys, BTreeMap::new())
@@ -244,6 +247,17 @@ async fn read_topics(
         topic.partition_count = keys.map_or(0, KeySample::partition_count);
     }
     (keys, topics)
+}
+
+/// Reads other applications' topics separately, because any of them may be deleted meanwhile, or have an open
+/// transaction.
+async fn read_each(producer: &KafkaProperties, names: Vec<String>) -> BTreeMap<String, Topic> {
+    let mut reads = JoinSet::new();
+    for name in names {
+        let producer = producer.clone();
+        reads.spawn(async move { read_topics(&producer, &[name], 2 * ROWS).await.1 });
+    }
+    reads.join_all().await.into_iter().flatten().collect()
 }
 
 /// Where else the relay may have sent `rows`: the topics whose names have the most in common with `own`
