@@ -18,6 +18,8 @@ use crate::kafka::{Inspector, KeyPartitioner, Offsets, Role, Settings, TopicPart
 const FIRST_WINDOW: i64 = 32;
 /// Each window needs a new client, so the windows grow quickly.
 const WINDOW_GROWTH: i64 = 8;
+/// Several readers may run in one process. librdkafka counts only values, and a dead letter's headers can be larger.
+const PREFETCH: (&str, &str) = ("queued.max.messages.kbytes", "2048");
 
 /// Receives a record, and returns whether it is one that the search is for.
 type IsMatch<'a> = dyn FnMut(&BorrowedMessage<'_>) -> bool + 'a;
@@ -224,7 +226,7 @@ impl StateReader {
             return Ok(());
         }
         let never = CancellationToken::new();
-        let mut overrides = vec![("group.id", self.group.as_str())];
+        let mut overrides = vec![("group.id", self.group.as_str()), PREFETCH];
         if self.read_end == ReadEnd::Uncommitted {
             overrides.push(READ_UNCOMMITTED);
         }

@@ -45,24 +45,25 @@ pub(in crate::sink) fn consumer(sink: &SinkConnector) -> String {
 }
 
 /// A hash of a record's key. It covers the key's bytes, so that it outlasts a correction of
-/// `key.converter`.
+/// `key.converter`. A `u128` would double the size of an `Option`, of which each pending letter has three.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::sink) struct Aggregate(u128);
+pub(in crate::sink) struct Aggregate([u8; 16]);
 
 impl Aggregate {
     pub(in crate::sink) fn of(key: &[u8]) -> Self {
         let digest = Sha256::digest(key);
-        Self(u128::from_be_bytes(std::array::from_fn(|at| digest[at])))
+        Self(std::array::from_fn(|at| digest[at]))
     }
 
     fn parse(text: &str) -> Option<Self> {
-        u128::from_str_radix(text, 16).ok().map(Self)
+        let number = u128::from_str_radix(text, 16).ok()?;
+        Some(Self(number.to_be_bytes()))
     }
 }
 
 impl fmt::Display for Aggregate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 
@@ -311,9 +312,8 @@ mod tests {
 
     #[test]
     fn the_hash_of_an_aggregate_has_its_released_value() {
-        assert_eq!(
-            Aggregate::of(b"key").to_string(),
-            "2c70e12b7a0646f92279f427c7b38e73"
-        );
+        let stored = "2c70e12b7a0646f92279f427c7b38e73";
+        assert_eq!(Aggregate::of(b"key").to_string(), stored);
+        assert_eq!(Aggregate::parse(stored), Some(Aggregate::of(b"key")));
     }
 }

@@ -3,8 +3,9 @@
 //! The order of a replay is known only after the whole topic has been read, and the topic may be larger
 //! than the memory.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message as _, OwnedMessage};
 
@@ -28,7 +29,7 @@ pub(super) struct LetterOutline {
     pub(super) event_id: String,
     pub(super) key_hash: Option<Aggregate>,
     pub(super) database_time_us: i64,
-    pub(super) origin_partition: TopicPartition,
+    pub(super) origin_partition: Arc<TopicPartition>,
     pub(super) origin_offset: i64,
     pub(super) origin_time_ms: Option<i64>,
     /// It was written to block its key.
@@ -41,9 +42,18 @@ pub(super) struct LetterOutline {
 }
 
 impl LetterOutline {
-    pub(super) fn new(found: &Found, is_selected: bool, version: Option<i64>) -> Self {
+    /// Outlines share the entries of `partitions`.
+    pub(super) fn new(
+        found: &Found,
+        is_selected: bool,
+        version: Option<i64>,
+        partitions: &mut HashSet<Arc<TopicPartition>>,
+    ) -> Self {
         let letter = &found.letter;
         let origin = letter.origin();
+        let partition = Arc::new((origin.topic.to_owned(), origin.partition));
+        let origin_partition = partitions.get(&partition).cloned().unwrap_or(partition);
+        partitions.insert(Arc::clone(&origin_partition));
         Self {
             id: found.id,
             position: position(found),
@@ -51,7 +61,7 @@ impl LetterOutline {
             event_id: letter.event_id().to_owned(),
             key_hash: letter.key_hash(),
             database_time_us: letter.database_time_us(),
-            origin_partition: (origin.topic.to_owned(), origin.partition),
+            origin_partition,
             origin_offset: origin.offset,
             origin_time_ms: origin.time_ms,
             is_blocking: letter.get("blocks").is_some(),

@@ -211,9 +211,11 @@ impl AppliedEvents {
             .iter()
             .map(|(id, ..)| *id)
             .chain(self.replayed_before.keys());
+        // `json!` would first build a tree that takes ten times the text's memory.
+        let not_encoded = |error| Failure::internal("encode the replayed events").caused_by(error);
         let values = [
-            serde_json::json!(events).to_string(),
-            serde_json::json!(letters.collect::<Vec<_>>()).to_string(),
+            serde_json::to_string(&events).map_err(not_encoded)?,
+            serde_json::to_string(&letters.collect::<Vec<_>>()).map_err(not_encoded)?,
         ];
         let parameters = ["events", "letters"].map(|name| Parameter::new(name, SqlType::Jsonb));
         let parameters = parameters.to_vec();

@@ -29,12 +29,13 @@ const CONFIRM_MISSING_AFTER: Duration = Duration::from_secs(5);
 /// Per statement, so that none outlasts the timeout of an idle transaction.
 const CHUNK: usize = 2000;
 
-/// One pending dead-letter record.
+/// One pending dead-letter record. [`Letters::read`] begins with the settled ones in this form too, because a
+/// conversion would hold each letter twice.
 pub(super) struct PendingLetter {
     pub(super) outline: LetterOutline,
     pub(super) aggregate: Option<Aggregate>,
-    /// Only one copy of an event has it.
-    pub(super) block: Option<Block>,
+    /// The aggregate of its block. Only one copy of an event has it.
+    blocked: Option<Aggregate>,
     /// The place of its event in the order of its key.
     pub(super) position: LetterPosition,
     /// When its event was dead-lettered, by the database's clock if that is known.
@@ -71,34 +72,26 @@ impl Letters {
         let offsets = StoredOffsets::read(db, sink).await?;
         let blocks = blocks::read(db, sink).await?.into_iter();
         let mut blocks: HashMap<_, _> = blocks.map(|block| (block.letter, block)).collect();
-        let mut all = read_topic(sink, topics, &blocks, selected).await?;
+        let mut pending = read_topic(sink, topics, &blocks, selected).await?;
         if topics.by_aggregate {
-            release_settled(db, sink, &mut blocks, &mut all).await?;
+            release_settled(db, sink, &mut blocks, &mut pending).await?;
         }
-        let committed_times: HashMap<LetterId, i64> = all
-            .iter()
-            .filter(|outline| {
-                blocks
-                    .get(&outline.id)
-                    .is_some_and(|block| block.position == outline.position)
+        use_committed_times(&mut pending, &blocks);
+        let replayed: Vec<LetterOutline> = pending
+            .extract_if(.., |letter| {
+                letter.outline.settled == Some(Action::Replayed)
             })
-            .map(|outline| (outline.id, outline.database_time_us))
+            .map(|letter| letter.outline)
             .collect();
-        let replayed: Vec<LetterOutline> = all
-            .extract_if(.., |outline| outline.settled == Some(Action::Replayed))
-            .collect();
-        all.retain(|outline| outline.settled.is_none());
-        let mut pending: Vec<_> = all
-            .into_iter()
-            .map(|outline| PendingLetter::new(outline, &blocks, &committed_times))
-            .collect();
+        pending.retain(|letter| letter.outline.settled.is_none());
         if topics.by_aggregate {
             add_missing(db, sink, &offsets, &mut blocks, &mut pending).await?;
             // `sort_by_key` would allocate room for half of the letters.
             pending.sort_by_cached_key(|letter| letter.position);
         }
         for letter in &mut pending {
-            letter.block = blocks.remove(&letter.outline.id);
+            let block = blocks.remove(&letter.outline.id);
+            letter.blocked = block.map(|block| block.aggregate);
         }
         if pending
             .iter()
@@ -111,21 +104,22 @@ impl Letters {
 }
 
 impl PendingLetter {
-    fn new(
-        outline: LetterOutline,
-        blocks: &HashMap<LetterId, Block>,
-        committed_times: &HashMap<LetterId, i64>,
-    ) -> Self {
+    fn new(outline: LetterOutline, blocks: &HashMap<LetterId, Block>) -> Self {
         let block = blocks.get(&outline.id);
-        let time = committed_times.get(&outline.id);
         Self {
             aggregate: block.map(|block| block.aggregate).or(outline.key_hash),
-            block: None,
+            blocked: None,
             position: block.map_or(outline.position, |block| block.position),
-            since_us: time.copied().unwrap_or(outline.database_time_us),
+            since_us: outline.database_time_us,
             is_ahead: false,
             outline,
         }
+    }
+
+    /// The block that its replay releases.
+    pub(super) fn block(&self) -> Option<Block> {
+        let letter = (self.outline.id, self.position);
+        Some(Block::new(self.blocked?, letter, &self.outline.event_id))
     }
 
     /// Whether a replay may need the whole record.
@@ -134,12 +128,28 @@ impl PendingLetter {
     }
 }
 
+/// Gives each copy of an event the time of the copy that its block names.
+fn use_committed_times(letters: &mut [PendingLetter], blocks: &HashMap<LetterId, Block>) {
+    let mut times: HashMap<LetterId, i64> = HashMap::with_capacity(blocks.len());
+    for PendingLetter { outline, .. } in letters.iter() {
+        let block = blocks.get(&outline.id);
+        if block.is_some_and(|block| block.position == outline.position) {
+            times.insert(outline.id, outline.database_time_us);
+        }
+    }
+    for letter in letters {
+        if let Some(time) = times.get(&letter.outline.id) {
+            letter.since_us = *time;
+        }
+    }
+}
+
 async fn read_topic(
     sink: &SinkConnector,
     topics: &DeadLetters,
     blocks: &HashMap<LetterId, Block>,
     selected: Option<Selector<'_>>,
-) -> Result<Vec<LetterOutline>, Failure> {
+) -> Result<Vec<PendingLetter>, Failure> {
     let all = read_outlines(sink, topics, blocks, selected).await?;
     if !all.is_empty() || blocks.is_empty() || !topics.by_aggregate {
         return Ok(all);
@@ -153,24 +163,26 @@ async fn read_outlines(
     topics: &DeadLetters,
     blocks: &HashMap<LetterId, Block>,
     selected: Option<Selector<'_>>,
-) -> Result<Vec<LetterOutline>, Failure> {
+) -> Result<Vec<PendingLetter>, Failure> {
     // Only `apply.versions` says that versions are the order of a key's events.
     let is_by_version = sink.versions != Versions::None && !topics.by_aggregate;
     let decoder = is_by_version.then(|| Decoder::new(sink));
     let log = Log::new(&sink.name, topics, &sink.producer);
-    let mut outlines = Vec::new();
+    let mut letters = Vec::new();
+    let mut partitions = HashSet::new();
     visit_letters(sink, &log, |found| {
         if selected.is_some() || found.settled.is_none() || blocks.contains_key(&found.id) {
             let is_selected = selected.is_some_and(|selects| selects(&found));
             let version = decoder
                 .as_ref()
                 .and_then(|decoder| decoder.version(&found.letter.record));
-            outlines.push(LetterOutline::new(&found, is_selected, version));
+            let outline = LetterOutline::new(&found, is_selected, version, &mut partitions);
+            letters.push(PendingLetter::new(outline, blocks));
         }
         Ok(())
     })
     .await?;
-    Ok(outlines)
+    Ok(letters)
 }
 
 /// Releases the blocks that have no pending record. If only a restore can explain such a block, its record
@@ -179,15 +191,17 @@ async fn release_settled(
     db: &Transactional,
     sink: &SinkConnector,
     blocks: &mut HashMap<LetterId, Block>,
-    all: &mut [LetterOutline],
+    all: &mut [PendingLetter],
 ) -> Result<(), Failure> {
     let with = |settled: Option<Action>| -> HashSet<LetterId> {
-        let found = all.iter().filter(|found| found.settled == settled);
+        let outlines = all.iter().map(|letter| &letter.outline);
+        let found = outlines.filter(|found| found.settled == settled);
         found.map(|found| found.id).collect()
     };
     let pending = with(None);
     let discarded = with(Some(Action::Discarded));
-    let replayed = all.iter_mut().filter(|found| {
+    let outlines = all.iter_mut().map(|letter| &mut letter.outline);
+    let replayed = outlines.filter(|found| {
         let id = &found.id;
         blocks.contains_key(id) && !pending.contains(id) && !discarded.contains(id)
     });
@@ -243,7 +257,7 @@ async fn add_missing(
         .values()
         .map(|block| ((Some(block.aggregate), block.event.clone()), block.position))
         .collect();
-    let mut added = Vec::new();
+    let mut added = Vec::with_capacity(unblocking.len());
     for letter in unblocking {
         let id = letter.outline.id;
         let event_id = letter.outline.event_id.as_str();
@@ -270,7 +284,7 @@ fn is_ahead(
     offsets: &StoredOffsets,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> Result<bool, Failure> {
-    let topic_partition = &outline.origin_partition;
+    let topic_partition = &*outline.origin_partition;
     let Some(log) = logs.get(topic_partition) else {
         return Ok(false);
     };

@@ -305,10 +305,7 @@ impl Replay<'_> {
     ) -> Result<(), Box<Rejection>> {
         let mut changes = OffsetChanges::default();
         changes.blocks.add = added;
-        changes.blocks.release = batch
-            .iter()
-            .filter_map(|due| due.letter.block.clone())
-            .collect();
+        changes.blocks.release = batch.iter().filter_map(|due| due.letter.block()).collect();
         let events: Vec<&Event<'_>> = batch.iter().map(|due| &due.event).collect();
         let predecessors = predecessor_times(self.read_model.db(), self.sink, &events).await?;
         let applied = self.read_model.apply(&changes, &events, removed).await?;
