@@ -41,7 +41,8 @@ where
 /// `BigDecimal`: an unscaled integer and the number of digits behind the point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Decimal {
-    unscaled: BigInt,
+    /// Boxed, because it would make every `Value` larger.
+    unscaled: Box<BigInt>,
     scale: i32,
 }
 
@@ -68,14 +69,14 @@ impl Decimal {
         }
         let scale = i32::try_from(fraction.len()).ok()?.checked_sub(exponent)?;
         Some(Self {
-            unscaled: digits.parse().ok()?,
+            unscaled: Box::new(digits.parse().ok()?),
             scale,
         })
     }
 
     /// The inverse of [`Decimal::unscaled_bytes`].
     pub(super) fn from_bytes(unscaled: &[u8], scale: i32) -> Self {
-        let unscaled = BigInt::from_signed_bytes_be(unscaled);
+        let unscaled = Box::new(BigInt::from_signed_bytes_be(unscaled));
         Self { unscaled, scale }
     }
 
@@ -85,9 +86,9 @@ impl Decimal {
             return Some(self.widened(scale));
         }
         let divisor = BigInt::from(10).pow((self.scale - scale).unsigned_abs());
-        let quotient = &self.unscaled / &divisor;
-        (&quotient * &divisor == self.unscaled).then_some(Self {
-            unscaled: quotient,
+        let quotient = &*self.unscaled / &divisor;
+        (&quotient * &divisor == *self.unscaled).then(|| Self {
+            unscaled: Box::new(quotient),
             scale,
         })
     }
@@ -101,7 +102,7 @@ impl Decimal {
         let half: BigInt = &divisor / 2;
         let magnitude = (self.unscaled.magnitude() + half.magnitude()) / divisor.magnitude();
         Self {
-            unscaled: BigInt::from_biguint(self.unscaled.sign(), magnitude),
+            unscaled: Box::new(BigInt::from_biguint(self.unscaled.sign(), magnitude)),
             scale,
         }
     }
@@ -109,7 +110,7 @@ impl Decimal {
     fn widened(&self, scale: i32) -> Self {
         let factor = BigInt::from(10).pow((scale - self.scale).unsigned_abs());
         Self {
-            unscaled: &self.unscaled * factor,
+            unscaled: Box::new(&*self.unscaled * factor),
             scale,
         }
     }
@@ -373,7 +374,7 @@ mod tests {
 
         #[test]
         fn decimals_read_back(unscaled: i128, scale in -20_i32..40) {
-            let decimal = Decimal { unscaled: unscaled.into(), scale };
+            let decimal = Decimal { unscaled: Box::new(unscaled.into()), scale };
             proptest::prop_assert_eq!(Decimal::parse(&decimal.to_string()).unwrap(), decimal);
         }
     }

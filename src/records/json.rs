@@ -15,6 +15,8 @@ const NUMBER_LENGTH_MAX: usize = 1000;
 /// In a longer text, arrays and objects release their spare capacity. That takes time, but a vector
 /// has room for at least four entries, which can be most of a document's memory.
 const SPARE_CAPACITY_TEXT_MAX: usize = 1 << 20;
+/// A longer array looks ahead before it grows, because each growth leaves a copy that the allocator keeps for a while.
+const UNCOUNTED_ITEMS_MAX: usize = 4096;
 
 /// Bytes that do not stand for themselves: control characters, quote, backslash, and the first
 /// byte of a character above U+FFFF.
@@ -297,6 +299,9 @@ impl<'t> Parser<'t> {
             return Ok(Node::Array(items));
         }
         loop {
+            if items.len() > UNCOUNTED_ITEMS_MAX && items.len() == items.capacity() {
+                items.reserve(self.plain_items_ahead());
+            }
             items.push(self.value(depth + 1)?);
             self.blanks();
             match self.next()? {
@@ -305,6 +310,13 @@ impl<'t> Parser<'t> {
                 _ => return Err(InvalidJson),
             }
         }
+    }
+
+    /// About how many items follow before a string, an object or an array. They have the most nodes per byte.
+    fn plain_items_ahead(&self) -> usize {
+        let rest = self.bytes[self.at..].iter();
+        let plain = rest.take_while(|byte| !matches!(byte, b'"' | b'{' | b'[' | b']'));
+        1 + plain.filter(|byte| **byte == b',').count()
     }
 
     fn compact<T>(&self, mut entries: Vec<T>) -> Vec<T> {

@@ -88,8 +88,7 @@ fn is_dropped(inference: Inference, member: &Node<'_>) -> bool {
 fn array(inference: Inference, items: Vec<Node<'_>>) -> Typed<'_> {
     let mut previous: Option<Arc<Schema>> = None;
     let mut are_alike = true;
-    let mut values = Vec::with_capacity(items.len());
-    for node in items {
+    let values = items.into_iter().map(|node| {
         let Typed { schema, mut value } = expand(inference, node);
         if let Some(previous) = &previous
             && *previous == schema
@@ -99,8 +98,10 @@ fn array(inference: Inference, items: Vec<Node<'_>>) -> Typed<'_> {
             are_alike &= previous.is_none();
             previous = Some(schema);
         }
-        values.push(value);
-    }
+        value
+    });
+    // This reuses the memory of `items`.
+    let values = values.collect();
     let item = match previous {
         Some(schema) if are_alike => schema,
         _ => Arc::clone(&UNTYPED),

@@ -30,6 +30,9 @@ use crate::config::{Converter, EmptyMembers, Expand, FailureMode, NameAdjustment
 
 const JSON_SCHEMA: &str = "io.debezium.data.Json";
 
+// `collect` then puts the values of an array into the memory of its nodes, which halves the peak.
+const _: () = assert!(size_of::<Value<'_>>() <= size_of::<Node<'_>>());
+
 /// How the items of an array get their one schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {

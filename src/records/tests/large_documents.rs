@@ -139,6 +139,14 @@ fn avro_names_the_fields_and_records_of_a_wide_object() {
 }
 
 #[test]
+fn a_long_array_of_numbers_keeps_its_items() {
+    let numbers = array_of("#", 20_000);
+    assert_same(payload_of(&published(&[JSON], &numbers)), &numbers);
+    let mixed = format!(r#"{{"l":[{0},"a,b",[{0}],{0}]}}"#, repeated("#", 20_000));
+    assert_same(&published(&[JSON, NO_SCHEMAS], &mixed), &mixed);
+}
+
+#[test]
 fn an_ordinary_array_of_megabytes_keeps_its_values() {
     let payload = array_of(
         r#"{"id":#,"sku":"A-#","note":null,"box":{"kg":1.5}}"#,
