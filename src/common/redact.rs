@@ -268,7 +268,8 @@ pub(crate) struct RedactedLines<W>(pub(crate) W);
 
 impl<W: Write> Write for RedactedLines<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let line = String::from_utf8_lossy(bytes);
+        // The lossy conversion is several times slower, also for valid text.
+        let line = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from);
         let redacted = if line.starts_with('{') {
             Cow::Owned(redact_json(&line))
         } else {

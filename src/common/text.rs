@@ -85,6 +85,14 @@ pub(crate) fn is_control(character: char) -> bool {
 
 fn escape(text: &str, kept: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len() + 1);
+    // Every log line passes here. Without an early exit, the compiler tests many bytes at once.
+    let is_plain = text
+        .bytes()
+        .fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    if is_plain {
+        escaped.push_str(text);
+        return escaped;
+    }
     for character in text.chars() {
         if is_control(character) && !kept.contains(&character) {
             let _ = write!(escaped, "\\u{:04x}", u32::from(character));

@@ -32,6 +32,13 @@ const FLUSH_IDLE: Duration = Duration::from_secs(1);
 /// The pause after a write to a full, non-blocking pipe.
 const RETRY: Duration = Duration::from_millis(10);
 
+/// In a flood of lines, the writer lets them gather for this long. A wakeup and a write for each line would
+/// cost more than publishing an event.
+const GATHER: Duration = Duration::from_millis(1);
+
+/// A flood begins after this many writes in a row, each of which has waited less than [`GATHER`] for its lines.
+const FLOOD_WRITES: usize = 100;
+
 /// The queue of log lines, which is set once the writer thread runs. Until then, lines go directly
 /// to stderr.
 static QUEUE: OnceLock<&LogQueue> = OnceLock::new();
@@ -97,8 +104,18 @@ impl LogQueue {
     fn write_forever(&self) {
         IS_WRITER.set(true);
         let mut reported = 0;
+        let mut quick_writes = 0;
         loop {
+            if quick_writes >= FLOOD_WRITES && self.state.lock().bytes < WRITE_BYTES {
+                thread::sleep(GATHER);
+            }
+            let asked_at = Instant::now();
             let (lines, dropped) = self.take();
+            quick_writes = if asked_at.elapsed() < GATHER {
+                FLOOD_WRITES.min(quick_writes + 1)
+            } else {
+                0
+            };
             if dropped > reported {
                 warn!(
                     LogCode::LogLinesDropped,
