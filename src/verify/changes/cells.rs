@@ -3,6 +3,9 @@
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
+use super::scratch::OLD_KEY;
+use crate::postgres::row::{Cell, Tuple};
+
 /// Takes the place of a hash for null, and for no other value.
 const NULL: u32 = 0;
 
@@ -33,6 +36,18 @@ impl Hashes {
         let mut hasher = self.0[0].build_hasher();
         hasher.write(bytes);
         hasher.finish() as u32
+    }
+
+    /// A hash of the row's key columns, which needs no conversion.
+    pub(super) fn row(&self, row: Tuple<'_>, key_positions: &[usize]) -> u32 {
+        let mut hasher = self.0[0].build_hasher();
+        for &position in key_positions {
+            if let Cell::Text(text) = row.cell(position) {
+                hasher.write(text);
+            }
+            hasher.write_u8(0);
+        }
+        (hasher.finish() as u32).min(OLD_KEY - 1)
     }
 
     pub(super) fn cell(&self, value: &str, can_be_omitted: bool) -> u32 {

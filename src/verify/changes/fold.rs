@@ -20,6 +20,8 @@ struct Key {
     is_old: bool,
     /// Its kind, and the cells of each of its encodings. A snapshot would publish the first.
     row: Option<(Kind, Vec<u32>)>,
+    /// The [`Entry::encoding`] of each row. Merged partitions can share a key.
+    row_hashes: SmallVec<u32, 1>,
     logs: SmallVec<Log, 1>,
     /// `Some` if it has records from during the comparison: for each column that all of them may omit, the cell
     /// that they have in its place.
@@ -48,6 +50,8 @@ pub(super) struct Finding {
     pub(super) columns: Vec<usize>,
     /// Of the last record in each of its logs.
     pub(super) positions: SmallVec<(i32, i64), 1>,
+    /// By these, its rows are found again.
+    pub(super) row_hashes: SmallVec<u32, 1>,
 }
 
 impl Fold {
@@ -59,8 +63,9 @@ impl Fold {
     }
 
     pub(super) fn add_row(&mut self, entry: &Entry<'_>) {
-        let row = &mut self.key(entry).row;
-        let (_, cells) = row.get_or_insert((entry.kind, Vec::new()));
+        let key = self.key(entry);
+        key.row_hashes.push(entry.encoding);
+        let (_, cells) = key.row.get_or_insert((entry.kind, Vec::new()));
         cells.extend_from_slice(entry.cells);
     }
 
@@ -117,6 +122,7 @@ impl Fold {
                 risk: key.risk(width(key.table)),
                 columns,
                 positions: key.logs.iter().map(|log| log.position).collect(),
+                row_hashes: key.row_hashes,
             })
         })
     }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::repair::{Orphan, POISON, Planner};
 use super::report::{KeyStatus, TableReport};
-use super::rows::{EncodedRow, read_rows};
+use super::rows::{EncodedRow, RowReading, read_rows};
 use super::scratch::ScratchWriter;
 use super::sizes::SizeLimits;
 use super::tables::ComparedTable;
@@ -127,18 +127,17 @@ impl<'a, 'c> Round<'a, 'c> {
             let mut lsns = Vec::new();
             let mut cells = Vec::new();
             let mut connection = ChunkConnection::new();
+            let hashes = &self.topics.hashes;
+            let reading = RowReading {
+                limits: &self.limits,
+                hashes,
+                rows_read: &self.rows_read,
+                only: None,
+            };
             for (number, table) in (0..).zip(&mut self.tables) {
-                let hashes = &self.topics.hashes;
                 let on_row =
                     |row: &EncodedRow<'_>| scratch.push(&row.entry(number, hashes, &mut cells));
-                let lsn = read_rows(
-                    &mut connection,
-                    table,
-                    &self.limits,
-                    &self.rows_read,
-                    on_row,
-                )
-                .await?;
+                let lsn = read_rows(&mut connection, table, reading, on_row).await?;
                 lsns.push(lsn);
             }
             connection.disconnect().await;
@@ -305,7 +304,13 @@ impl<'a, 'c> Round<'a, 'c> {
             return Ok(Some(report));
         }
         let hashes = &self.topics.hashes;
-        let reading = read_rows(connection, table, &self.limits, &self.rows_read, |row| {
+        let reading = RowReading {
+            limits: &self.limits,
+            hashes,
+            rows_read: &self.rows_read,
+            only: Some(&found.suspect_rows),
+        };
+        let naming = read_rows(connection, table, reading, |row| {
             if let Some(&suspect) = found.suspects.get(&hashes.key(number as u32, row.key)) {
                 report.add_suspect(suspect, row.key, row.table_key());
                 if let (KeyStatus::Poison, Some(limit)) = (suspect.state, row.exceeded_limit) {
@@ -314,7 +319,7 @@ impl<'a, 'c> Round<'a, 'c> {
             }
             Ok(())
         });
-        Ok(reading.await?.map(|_| report))
+        Ok(naming.await?.map(|_| report))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads the rows of a table, and encodes them as the connector would.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::cells::Hashes;
@@ -16,6 +17,16 @@ use crate::common::record::Record;
 use crate::postgres::row::Tuple;
 use crate::source::incremental::{ChunkConnection, Plan, Step, TableCursor};
 
+/// How [`read_rows`] reads.
+#[derive(Clone, Copy)]
+pub(super) struct RowReading<'a> {
+    pub(super) limits: &'a SizeLimits,
+    pub(super) hashes: &'a Hashes,
+    pub(super) rows_read: &'a AtomicU64,
+    /// Only the rows with one of these [hashes](Hashes::row) are converted and passed on.
+    pub(super) only: Option<&'a HashSet<u32>>,
+}
+
 /// A row, as [`read_rows`] passes it on.
 pub(super) struct EncodedRow<'a> {
     /// The key of its records.
@@ -24,6 +35,7 @@ pub(super) struct EncodedRow<'a> {
     records: &'a [Record<'static>],
     /// The size limit that keeps a snapshot from publishing it.
     pub(super) exceeded_limit: Option<&'a str>,
+    hash: u32,
     tuple: Tuple<'a>,
     plan: &'a Plan,
     format: &'a Format,
@@ -49,7 +61,7 @@ impl EncodedRow<'_> {
             table,
             kind,
             position: (0, 0),
-            encoding: 0,
+            encoding: self.hash,
             cells,
         }
     }
@@ -66,8 +78,7 @@ impl EncodedRow<'_> {
 pub(super) async fn read_rows(
     connection: &mut ChunkConnection,
     table: &mut ComparedTable<'_>,
-    limits: &SizeLimits,
-    rows_read: &AtomicU64,
+    reading: RowReading<'_>,
     mut on_row: impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
     let first = std::iter::once((&table.plan, &mut table.encoder));
@@ -80,8 +91,7 @@ pub(super) async fn read_rows(
             plan,
             encoder,
             &table.format,
-            limits,
-            rows_read,
+            reading,
             &mut on_row,
         )
         .await?
@@ -99,8 +109,7 @@ async fn read_part(
     plan: &Plan,
     encoder: &mut Encoder,
     format: &Format,
-    limits: &SizeLimits,
-    rows_read: &AtomicU64,
+    reading: RowReading<'_>,
     on_row: &mut impl FnMut(&EncodedRow<'_>) -> Result<(), Failure>,
 ) -> Result<Option<Lsn>, Failure> {
     let mut cursor = TableCursor::begin(plan, connection).await;
@@ -111,13 +120,17 @@ async fn read_part(
             Step::End(lsn) => return Ok(Some(lsn)),
             Step::Outdated => return Ok(None),
         };
-        rows_read.fetch_add(rows.len() as u64, Relaxed);
+        reading.rows_read.fetch_add(rows.len() as u64, Relaxed);
         for row in &rows {
             let tuple = row.as_tuple();
+            let hash = reading.hashes.row(tuple, &plan.key_positions);
+            if reading.only.is_some_and(|only| !only.contains(&hash)) {
+                continue;
+            }
             records.clear();
             let mut exceeded_limit = None;
             if let Ok(record) = encoder.convert(Image::Read(tuple)).await? {
-                exceeded_limit = limits.exceeded_by(&record);
+                exceeded_limit = reading.limits.exceeded_by(&record);
                 records.push(encoder.decode(record)?);
             }
             if !records.is_empty() {
@@ -131,6 +144,7 @@ async fn read_part(
                 key: &key,
                 records: &records,
                 exceeded_limit: exceeded_limit.as_deref(),
+                hash,
                 tuple,
                 plan,
                 format,

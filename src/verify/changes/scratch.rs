@@ -41,7 +41,8 @@ pub(super) struct Entry<'a> {
     pub(super) kind: Kind,
     /// The record's partition and offset.
     pub(super) position: (i32, i64),
-    /// A hash of the record's key as Kafka has it, which changes with the key's schema.
+    /// A hash of the record's key as Kafka has it, which changes with the key's schema. For a row, a hash of
+    /// its key as Postgres has it.
     pub(super) encoding: u32,
     /// A [cell](super::cells) for each column.
     pub(super) cells: &'a [u32],

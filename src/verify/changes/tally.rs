@@ -1,6 +1,6 @@
 //! Folds the scratch files, and counts the findings of each table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use super::fold::{Finding, Fold};
 use super::old_keys::OldKeys;
@@ -44,6 +44,8 @@ pub(super) struct TableTally {
     pub(super) columns: BTreeMap<(KeyStatus, usize), u64>,
     /// The keys whose rows must be found again.
     pub(super) suspects: FastMap<u128, Suspect>,
+    /// The hashes of those rows.
+    pub(super) suspect_rows: HashSet<u32>,
     pub(super) risks: Risks,
     pub(super) old_keys: OldKeys,
     /// Changes from before the key's migration have arrived during the comparison.
@@ -133,6 +135,7 @@ impl Tally {
         }
         if (state.needs_row() || state == KeyStatus::Poison) && self.suspects < MAX_SUSPECTS {
             table.suspects.insert(finding.key, Suspect { state, risk });
+            table.suspect_rows.extend(finding.row_hashes.iter());
             self.suspects += 1;
         } else if state == KeyStatus::Orphaned && self.orphans.len() < MAX_SUSPECTS {
             let position = (finding.table, finding.positions[0]);
