@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use smallvec::SmallVec;
 
-use super::ledger::Ledger;
+use super::ledger::{Ledger, LetterTally};
 use crate::common::record::Record;
 
 /// Fewer audit records than this are not worth a checkpoint.
@@ -28,9 +28,8 @@ const ACTION: &str = "checkpoint";
 pub(crate) struct LetterCheckpoint {
     pub(crate) letters: TopicProgress,
     pub(crate) audit: TopicProgress,
-    pub(crate) ledger: Ledger,
-    pub(crate) replayed: u64,
-    pub(crate) discarded: u64,
+    #[serde(flatten)]
+    pub(crate) tally: LetterTally,
 }
 
 /// How far one topic has been read.
@@ -181,8 +180,8 @@ mod tests {
         let mut checkpoint = LetterCheckpoint::default();
         checkpoint.letters.topic_id = u128::MAX;
         checkpoint.letters.advance(&record(3, 10, "a"), 0);
-        checkpoint.ledger.add(pending, 0, 3);
-        checkpoint.ledger.settle(early);
+        checkpoint.tally.ledger.add(pending, 0, 3);
+        checkpoint.tally.ledger.settle(early);
         let stored = checkpoint.into_record("shop", "dlq.audit", 1).unwrap();
         let value = stored.value.unwrap();
         assert!(Audit::decode(&value).is_err());
@@ -192,10 +191,15 @@ mod tests {
         assert_eq!(read.letters.topic_id, u128::MAX);
         assert!(read.letters.ends_with(&record(3, 10, "a")));
         for (id, offset) in [(early, 4), (early, 5), (pending, 6)] {
-            read.ledger.add(id, 0, offset);
+            read.tally.ledger.add(id, 0, offset);
         }
-        read.ledger.settle(pending);
-        let mut offsets: Vec<i64> = read.ledger.pending().map(|(_, offset)| offset).collect();
+        read.tally.ledger.settle(pending);
+        let mut offsets: Vec<i64> = read
+            .tally
+            .ledger
+            .pending()
+            .map(|(_, offset)| offset)
+            .collect();
         offsets.sort_unstable();
         assert_eq!(offsets, [5, 6]);
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::audit::{Action, Audit};
 use super::letter::LetterId;
 
 /// Matches dead-letter records with their audit records, in whichever order the two arrive. As in
@@ -48,6 +49,29 @@ impl Ledger {
     /// The number of entries in memory.
     pub(crate) fn size(&self) -> usize {
         self.pending.len() + self.unmatched.len()
+    }
+}
+
+/// The pending records, and how many were settled in each way. It is part of the same stored format.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LetterTally {
+    pub(crate) ledger: Ledger,
+    pub(crate) replayed: u64,
+    pub(crate) discarded: u64,
+}
+
+impl LetterTally {
+    /// Ignores an audit record that settles no letter.
+    pub(crate) fn add_audit(&mut self, audit: &Audit) {
+        let Some(id) = audit.letter.filter(|_| audit.action.settles()) else {
+            return;
+        };
+        self.ledger.settle(id);
+        if audit.action == Action::Replayed {
+            self.replayed += 1;
+        } else {
+            self.discarded += 1;
+        }
     }
 }
 

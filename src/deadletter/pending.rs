@@ -8,7 +8,6 @@ use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
 use tracing::debug;
 
-use super::audit::Action;
 use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS, TopicProgress};
 use super::letter::{Letter, LetterId};
 use super::log::{AUDIT, FoundLetter, GROUP, LETTERS, Log, News, Unlike};
@@ -45,9 +44,8 @@ impl<'a> PendingReader<'a> {
             ..News::default()
         };
         self.read_audit(&mut news)?;
-        let LetterCheckpoint {
-            letters, ledger, ..
-        } = &mut news.progress;
+        let LetterCheckpoint { letters, tally, .. } = &mut news.progress;
+        let ledger = &mut tally.ledger;
         let known: BTreeSet<(i32, i64)> = ledger.pending().collect();
         for (partition, span) in spans(&known) {
             let mut reader = self.open(self.letters())?;
@@ -119,7 +117,7 @@ impl<'a> PendingReader<'a> {
         mut news: News,
     ) -> Result<Option<Record<'static>>, Failure> {
         self.read_audit(&mut news)?;
-        if !LetterCheckpoint::is_due(news.audit_records, &news.progress.ledger) {
+        if !LetterCheckpoint::is_due(news.audit_records, &news.progress.tally.ledger) {
             return Ok(None);
         }
         // They may be pending letters in the format of a later release.
@@ -143,24 +141,14 @@ impl<'a> PendingReader<'a> {
     fn read_audit(&self, news: &mut News) -> Result<(), Failure> {
         let LetterCheckpoint {
             audit: progress,
-            ledger,
-            replayed,
-            discarded,
+            tally,
             ..
         } = &mut news.progress;
         let mut records = 0;
         news.audited = self.read_new(self.audit(), progress, &mut |record| {
             records += 1;
-            if let Some(audit) = self.log.audit(record.payload())
-                && let Some(id) = audit.letter
-                && audit.action.settles()
-            {
-                ledger.settle(id);
-                if audit.action == Action::Replayed {
-                    *replayed += 1;
-                } else {
-                    *discarded += 1;
-                }
+            if let Some(audit) = self.log.audit(record.payload()) {
+                tally.add_audit(&audit);
             }
         })?;
         news.audit_records += records;

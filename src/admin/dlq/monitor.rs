@@ -23,7 +23,7 @@ use super::source::write_checkpoint;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::config::{Connector, DeadLetters, Definition, Worker};
-use crate::deadletter::{Action, Ledger, LetterCheckpoint, Log, loss_warning};
+use crate::deadletter::{Action, LetterCheckpoint, LetterTally, Log, loss_warning};
 use crate::kafka::{Offsets, ScanStart, ScannedPartition};
 use crate::observability::{DeadLetterOutcomes, Telemetry};
 use crate::offset::PossibleLosses;
@@ -106,9 +106,7 @@ struct Seen {
     topic_ids: BTreeMap<String, u128>,
     log_starts: Offsets,
     next: Offsets,
-    ledger: Ledger,
-    replayed: u64,
-    discarded: u64,
+    tally: LetterTally,
     /// Records of the audit topic since the last checkpoint that this monitor has read or attempted.
     audit_records: usize,
     /// When each of a sink's events was first replayed.
@@ -162,7 +160,7 @@ impl Counter {
         let Connector::Source(source) = &self.connector else {
             return;
         };
-        if !LetterCheckpoint::is_due(self.seen.audit_records, &self.seen.ledger)
+        if !LetterCheckpoint::is_due(self.seen.audit_records, &self.seen.tally.ledger)
             || Instant::now() < self.no_checkpoint_until
         {
             return;
@@ -194,14 +192,14 @@ impl Counter {
             self.seen = Seen::default();
         }
         let seen = &mut self.seen;
-        let mut count = seen.ledger.pending().len();
+        let mut count = seen.tally.ledger.pending().len();
         if let Connector::Sink(sink) = &self.connector {
-            let read = (&seen.ledger, &seen.next, &seen.replays);
+            let read = (&seen.tally.ledger, &seen.next, &seen.replays);
             count += seen.lost_replays.count(sink, log, read).await?;
         } else {
             self.telemetry.dead_letter_outcomes(DeadLetterOutcomes {
-                replayed: seen.replayed,
-                unpublished: seen.discarded + count as u64,
+                replayed: seen.tally.replayed,
+                unpublished: seen.tally.discarded + count as u64,
             });
         }
         Ok(count)
@@ -281,9 +279,7 @@ impl Counter {
 impl Seen {
     fn at(checkpoint: LetterCheckpoint, topics: &DeadLetters) -> Self {
         let mut seen = Self {
-            ledger: checkpoint.ledger,
-            replayed: checkpoint.replayed,
-            discarded: checkpoint.discarded,
+            tally: checkpoint.tally,
             ..Self::default()
         };
         for (topic, progress) in [
@@ -315,25 +311,22 @@ impl Seen {
                 log.decode(record).map(|(id, _)| id)
             };
             if let Ok(id) = id {
-                self.ledger.add(id, partition, offset);
+                self.tally.ledger.add(id, partition, offset);
             }
-        } else if let Some(audit) = log.audit(record.payload())
-            && let Some(id) = audit.letter.filter(|_| audit.action.settles())
-        {
-            self.ledger.settle(id);
-            if audit.action == Action::Replayed {
-                self.replayed += 1;
-            } else {
-                self.discarded += 1;
-            }
-            if let (true, Action::Replayed, Some(event)) = (is_sink, audit.action, audit.event_id) {
+        } else if let Some(audit) = log.audit(record.payload()) {
+            self.tally.add_audit(&audit);
+            if is_sink
+                && audit.action == Action::Replayed
+                && audit.letter.is_some()
+                && let Some(event) = audit.event_id
+            {
                 self.replays.entry(event).or_insert(audit.time_ms);
             }
         }
     }
 
     fn is_full(&self) -> bool {
-        self.ledger.size() + self.replays.len() > MAX_ENTRIES
+        self.tally.ledger.size() + self.replays.len() > MAX_ENTRIES
     }
 
     /// The number of pending records that the dead-letter topic no longer has.
@@ -347,7 +340,7 @@ impl Seen {
                 .get(partition)
                 .is_none_or(|offsets| !offsets.contains(offset))
         };
-        self.ledger.pending().filter(is_lost).count()
+        self.tally.ledger.pending().filter(is_lost).count()
     }
 
     /// Moves to the end of a scan. Returns whether every partition has only grown.
@@ -389,8 +382,8 @@ mod tests {
             ("dlq.audit", 0, 5, 2, true),
         ] {
             let mut seen = Seen::default();
-            seen.ledger.add(LetterId::of(&["a"]), 0, 3);
-            seen.ledger.add(LetterId::of(&["b"]), 0, 4);
+            seen.tally.ledger.add(LetterId::of(&["a"]), 0, 3);
+            seen.tally.ledger.add(LetterId::of(&["b"]), 0, 4);
             assert!(seen.advance(scanned("dlq", 0, 5)));
             let now = scanned(topic, log_start, end);
             assert_eq!(seen.lost("dlq", &now), lost, "{now:?}");
