@@ -7,6 +7,7 @@ mod repeats;
 mod replay;
 mod sink;
 mod source;
+mod turn;
 
 use std::collections::HashSet;
 use std::fmt;
@@ -15,11 +16,12 @@ pub(crate) use entry::Entry;
 pub(crate) use filter::LetterFilter;
 pub(crate) use filter::Selection;
 pub(crate) use monitor::Monitor;
+pub(crate) use turn::EarlierLetters;
 
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
-use crate::config::{Config, Connector, DeadLetters, SinkConnector};
+use crate::config::{Config, Connector, DeadLetters, SinkConnector, Worker};
 use crate::deadletter::{LetterId, Log};
 use crate::mark::mark_published;
 use crate::sink::visit_letters;
@@ -61,14 +63,20 @@ pub(crate) enum Settled {
 impl<'c> Queue<'c> {
     /// The queue of the only connector in `config`.
     pub(crate) fn of(config: &'c Config) -> Result<Self, Failure> {
-        let connector = config.single()?;
+        Self::of_connector(&config.worker, config.single()?)
+    }
+
+    pub(crate) fn of_connector(
+        worker: &'c Worker,
+        connector: &'c Connector,
+    ) -> Result<Self, Failure> {
         if let Connector::Source(source) = connector {
             source.require_outbox("the dead-letter queue (dlq)")?;
         }
         let name = connector.name();
         let queue = log_of(connector).and_then(|(log, topics)| {
             let owner = match connector {
-                Connector::Source(source) => Owner::Source((&config.worker, source, topics)),
+                Connector::Source(source) => Owner::Source((worker, source, topics)),
                 Connector::Sink(sink) => Owner::Sink(sink, topics),
                 Connector::Reconciliation(_) => return None,
             };

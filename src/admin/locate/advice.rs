@@ -1,14 +1,25 @@
 //! The next step for an event that `locate` has found, for the CLI and the web UI.
 
+use std::collections::HashMap;
+
 use super::Located;
+use crate::admin::dlq::EarlierLetters;
 use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::text::counted;
 use crate::config::{Config, Connector};
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
 use crate::verify::outbox::RowState;
 
+/// The errors that have stopped connectors, by the connector's name. Only their process knows them.
+pub(crate) type ConnectorErrors = HashMap<String, String>;
+
 /// What the state of the source and of each sink means, and what to do. An empty summary means that there is
 /// nothing to add to the state.
-pub(crate) fn advice(config: &Config, located: &Located) -> (Diagnostic, Vec<Diagnostic>) {
+pub(crate) fn advice(
+    config: &Config,
+    located: &Located,
+    errors: &ConnectorErrors,
+) -> (Diagnostic, Vec<Diagnostic>) {
     let connectors = config.connectors.iter();
     let (sinks, sources): (Vec<&Connector>, Vec<&Connector>) =
         connectors.partition(|one| matches!(one, Connector::Sink(_)));
@@ -19,6 +30,7 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (Diagnostic, Vec<Dia
         config,
         source,
         located,
+        errors,
     };
     let states = located.sinks.iter().zip(sinks);
     let of_sinks = states.map(|((_, state), sink)| advisor.of_sink(sink, *state));
@@ -29,6 +41,7 @@ struct Advisor<'a> {
     config: &'a Config,
     source: &'a Connector,
     located: &'a Located,
+    errors: &'a ConnectorErrors,
 }
 
 impl Advisor<'_> {
@@ -42,8 +55,11 @@ impl Advisor<'_> {
             (RowState::Published, false) => {
                 "its row is no longer in the outbox, or another producer wrote it".into()
             }
-            (RowState::Pending, _) => Diagnostic::new("the connector has not reached it")
-                .detail("Start the connector, or check its status and lag."),
+            (RowState::Pending, _) => match self.errors.get(self.source.name()) {
+                Some(error) => stopped("the connector has stopped without publishing it", error),
+                None => Diagnostic::new("the connector has not published it yet")
+                    .detail("Start the connector, or check its status and lag."),
+            },
             (RowState::DeadLettered, _) => self.replay(self.source),
             (RowState::Dropped, _) => self.resend(
                 "a transform or errors.tolerance dropped it, or its dead-letter record was discarded",
@@ -79,8 +95,14 @@ impl Advisor<'_> {
                 Diagnostic::new("an earlier version of its key has not been applied")
                     .detail("To find it, locate all events of the key with --key.")
             }
-            SinkState::Pending => Diagnostic::new("the sink has not reached it")
-                .detail("Start the sink, or check its status and lag."),
+            // A sink stores nothing about an event that stops it, so its offsets cannot tell the causes apart.
+            SinkState::Pending => match self.errors.get(sink.name()) {
+                Some(error) => stopped("the sink has stopped without applying it", error),
+                None => Diagnostic::new("the sink has not applied it yet").detail(
+                    "The sink is behind or not running, or an error at this event or another one has \
+                     stopped it. Check the sink's status or, if its process has exited, its log.",
+                ),
+            },
             SinkState::NotReceived => "the sink has not received it".into(),
             SinkState::DeadLettered => self.replay(sink),
             SinkState::Discarded => self.resend(
@@ -104,6 +126,9 @@ impl Advisor<'_> {
     }
 
     fn replay(&self, connector: &Connector) -> Diagnostic {
+        if let Some(earlier) = self.located.earlier_letters.get(connector.name()) {
+            return self.replay_after(connector, earlier);
+        }
         let id = self.id_option();
         let mut advice = Diagnostic::new("it waits in the dead-letter queue");
         if matches!(connector, Connector::Sink(sink) if replay_may_reorder(sink)) {
@@ -119,11 +144,54 @@ impl Advisor<'_> {
         ])
     }
 
+    /// A replay rejects a dead letter whose key has earlier ones, unless it includes those.
+    fn replay_after(&self, connector: &Connector, earlier: &EarlierLetters) -> Diagnostic {
+        let advice = Diagnostic::new(format!(
+            "it waits in the dead-letter queue, behind {} of its key",
+            counted(earlier.count, "earlier event", "earlier events")
+        ));
+        if !earlier.has_all_ids() {
+            return advice.steps([
+                self.command(connector, "Show the causes", &["dlq", "list"]),
+                self.command(
+                    connector,
+                    "Fix the causes, and replay the whole queue, or only this key with --key instead of --all",
+                    &["dlq", "replay", "--all"],
+                ),
+            ]);
+        }
+        let ids = earlier.ids.iter().chain([&self.located.event.id]);
+        let options: Vec<String> = ids.map(|id| format!("--id={id}")).collect();
+        let options: Vec<&str> = options.iter().map(String::as_str).collect();
+        advice.steps([
+            self.command(
+                connector,
+                "Show the causes",
+                &[&["dlq", "list"], &options[..]].concat(),
+            ),
+            self.command(
+                connector,
+                "Fix the causes, and replay these events in their order",
+                &[&["dlq", "replay"], &options[..]].concat(),
+            ),
+        ])
+    }
+
     /// `instruction` ends with "resend it". Only an event that still has its row gets a command.
     fn resend(&self, summary: &str, instruction: &str) -> Diagnostic {
-        let advice = Diagnostic::new(summary);
+        let mut advice = Diagnostic::new(summary);
         if !self.located.event.has_row {
             return advice.detail(format!("{instruction}."));
+        }
+        if let Connector::Source(source) = self.source
+            && source
+                .errors
+                .letters_in_use()
+                .is_some_and(|topics| topics.by_aggregate)
+        {
+            advice = advice.detail(
+                "If the source has pending dead letters of its key, replay or discard those before a resend.",
+            );
         }
         let instruction =
             format!("{instruction} with outbox_resend if the table has that, or else run");
@@ -139,4 +207,8 @@ impl Advisor<'_> {
         step.complete(&self.config.definition.files_of(connector));
         step
     }
+}
+
+fn stopped(summary: &str, error: &str) -> Diagnostic {
+    Diagnostic::new(summary).detail(format!("Its error is: {error}"))
 }

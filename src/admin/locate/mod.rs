@@ -2,6 +2,9 @@
 
 pub(crate) mod advice;
 
+use std::collections::{HashMap, HashSet};
+
+use super::dlq::{EarlierLetters, Queue};
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
@@ -20,9 +23,21 @@ pub(crate) struct Located {
     pub(crate) sinks: Vec<(String, SinkState)>,
     /// Whether the source's slot has a gap.
     pub(crate) has_gap: bool,
+    /// The dead letters that block the event's own dead letter, by the connector's name.
+    earlier_letters: HashMap<String, EarlierLetters>,
 }
 
 impl Located {
+    fn is_dead_letter_of(&self, connector: &Connector) -> bool {
+        match connector {
+            Connector::Sink(sink) => self
+                .sinks
+                .iter()
+                .any(|(name, state)| *name == sink.name && *state == SinkState::DeadLettered),
+            _ => self.event.state == RowState::DeadLettered,
+        }
+    }
+
     /// Whether the source, a topic or a sink has any trace of the event.
     fn has_evidence(&self) -> bool {
         let is_received = |(_, state): &(String, SinkState)| *state != SinkState::Unknown;
@@ -70,13 +85,43 @@ pub(crate) async fn locate(
         event,
         sinks,
         has_gap: slot.gap.is_some(),
+        earlier_letters: HashMap::new(),
     };
     let mut located: Vec<Located> = events.into_iter().zip(states).map(located).collect();
     // The text may be a key, so without evidence it must not be presented as an event's id.
     if query.by_key {
         located.retain(Located::has_evidence);
     }
+    for connector in &config.connectors {
+        find_earlier_letters(&config.worker, connector, &mut located).await?;
+    }
     Ok(located)
+}
+
+/// Notes which dead letters of `connector` block those of the `events`.
+async fn find_earlier_letters(
+    worker: &Worker,
+    connector: &Connector,
+    events: &mut [Located],
+) -> Result<(), Failure> {
+    let ids: HashSet<&str> = events
+        .iter()
+        .filter(|located| located.is_dead_letter_of(connector))
+        .map(|located| located.event.id.as_str())
+        .collect();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let blocked = Queue::of_connector(worker, connector)?
+        .earlier_letters(&ids)
+        .await?;
+    for located in events {
+        if let Some(letters) = blocked.get(&located.event.id) {
+            let name = connector.name().to_owned();
+            located.earlier_letters.insert(name, letters.clone());
+        }
+    }
+    Ok(())
 }
 
 /// Marks the events that a start of the stopped connector would not deliver, because of a poison event.

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::ListFormat;
 use crate::admin::locate::Located;
-use crate::admin::locate::advice::advice;
+use crate::admin::locate::advice::{ConnectorErrors, advice};
 use crate::admin::verify::SlotUse;
 use crate::avro::Side;
 use crate::common::diagnostic::{Diagnostic, Layout};
@@ -118,7 +118,7 @@ async fn decode(
 
 fn json_line(config: &Config, located: &Located, records: &[ShownRecord<'_>]) -> String {
     let Located { event, sinks, .. } = located;
-    let (of_source, of_sinks) = advice(config, located);
+    let (of_source, of_sinks) = advice(config, located, &ConnectorErrors::new());
     let mut steps = of_source.steps;
     for step in of_sinks.into_iter().flat_map(|advice| advice.steps) {
         // The source and several sinks may advise the same resend.
@@ -153,7 +153,7 @@ fn record_json(ShownRecord { record, content }: &ShownRecord<'_>) -> Value {
 
 fn text(config: &Config, located: &Located, records: &[ShownRecord<'_>]) -> String {
     let Located { event, sinks, .. } = located;
-    let (of_source, of_sinks) = advice(config, located);
+    let (of_source, of_sinks) = advice(config, located, &ConnectorErrors::new());
     let mut text = format!("event {}\n", printable(&event.id));
     if let Some(event_type) = event.event_type() {
         text += &line(&format!("  type: {event_type}"));

@@ -10,11 +10,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::letters::resolved;
 use super::offsets::run_local_on_thread;
-use super::{Herder, REQUEST_TIMEOUT, Refusal};
+use super::{Herder, REQUEST_TIMEOUT, Refusal, State};
+use crate::admin::locate::advice::ConnectorErrors;
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
+use crate::common::record::wall_clock_ms;
 use crate::config::{Config, Connector, Definition, SinkConnector, SourceConnector, Topics};
+use crate::sink::partition_lags;
 use crate::verify::outbox::{EventQuery, may_publish_to};
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
@@ -37,6 +40,8 @@ pub(crate) struct EventSearchResult {
     pub(crate) events: Vec<Located>,
     /// Messages that explain why some connectors were not searched.
     pub(crate) omissions: Vec<String>,
+    /// When the search began, in milliseconds since the Unix epoch.
+    pub(crate) began_ms: i64,
 }
 
 /// Holds an unfinished event search between requests, with the time at which its last request
@@ -83,6 +88,24 @@ impl Herder {
         }
     }
 
+    /// The errors of the connectors in `config` that have failed, in any worker.
+    pub(crate) fn errors_of(&self, config: &Config) -> ConnectorErrors {
+        config
+            .connectors
+            .iter()
+            .filter_map(|connector| {
+                let status = self.status(connector.name()).ok()?;
+                let failed = status
+                    .tasks
+                    .into_iter()
+                    .map(|task| task.standing)
+                    .chain([status.connector])
+                    .find(|instance| instance.state == State::Failed)?;
+                Some((status.name, failed.trace?))
+            })
+            .collect()
+    }
+
     fn start_search(&self, question: (String, EventQuery)) -> Result<Search, Refusal> {
         let (name, query) = question.clone();
         let own = self.definition_of(&name)?;
@@ -115,6 +138,7 @@ async fn search(
     others: &[Definition],
     query: &EventQuery,
 ) -> Result<EventSearchResult, Failure> {
+    let began_ms = wall_clock_ms();
     let own = resolved(own).await?;
     let mut configs = Vec::new();
     let mut omissions = Vec::new();
@@ -128,7 +152,7 @@ async fn search(
             Err(_) => {}
         }
     }
-    let mut config = source_and_sinks(own, configs)?;
+    let mut config = source_and_sinks(own, configs).await?;
     config.connectors.iter_mut().for_each(limit_queries);
     let events = match locate(&config, query, SlotUse::Never).await {
         // A sink's outage must not hide what the source knows.
@@ -143,23 +167,27 @@ async fn search(
         config,
         events,
         omissions,
+        began_ms,
     })
 }
 
 /// Selects the connectors to search, the source first. If `own` is a source, adds the sinks that
-/// may consume its topics. If `own` is a sink, adds its source, and fails unless there is exactly
-/// one.
-fn source_and_sinks(mut own: Config, mut others: Vec<Config>) -> Result<Config, Failure> {
+/// may consume its topics. If `own` is a sink, adds its outbox source, and fails unless there is
+/// exactly one.
+async fn source_and_sinks(mut own: Config, mut others: Vec<Config>) -> Result<Config, Failure> {
     match own.connectors.first().cloned() {
         Some(Connector::Source(source)) => {
             let all = others.into_iter().flat_map(|other| other.connectors);
-            let is_fed =
-                |it: &Connector| matches!(it, Connector::Sink(sink) if feeds(&source, sink));
+            let is_fed = |it: &Connector| matches!(it, Connector::Sink(sink) if feeds(&source, &sink.topics));
             own.connectors.extend(all.filter(is_fed));
             Ok(own)
         }
         Some(Connector::Sink(sink)) => {
-            others.retain(|it| matches!(&it.connectors[..], [Connector::Source(source)] if feeds(source, &sink)));
+            let topics = current_topics(&sink).await;
+            others.retain(|other| match &other.connectors[..] {
+                [Connector::Source(source)] => source.has_event_ids() && feeds(source, &topics),
+                _ => false,
+            });
             match (others.pop(), others.is_empty()) {
                 (Some(mut source), true) => {
                     source.connectors.push(Connector::Sink(sink));
@@ -169,8 +197,15 @@ fn source_and_sinks(mut own: Config, mut others: Vec<Config>) -> Result<Config, 
                     "several sources may publish to this sink's topics; search on the page of the event's source",
                 )),
                 (None, _) => Err(Failure::config(
-                    "no source of this worker publishes to this sink's topics; run \"walpost locate\" with \
-                     the files of the source and the sink",
+                    "the search finds only outbox events, and this worker has no outbox connector for the sink's topics",
+                )
+                .detail(
+                    "If the sink reads change events, they have no event id; run \"walpost verify\" with the \
+                     source's file to compare its topics with its tables.",
+                )
+                .detail(
+                    "If it reads an outbox of another process, run \"walpost locate\" with the files of \
+                     the source and the sink.",
                 )),
             }
         }
@@ -180,8 +215,19 @@ fn source_and_sinks(mut own: Config, mut others: Vec<Config>) -> Result<Config, 
     }
 }
 
-fn feeds(source: &SourceConnector, sink: &SinkConnector) -> bool {
-    match &sink.topics {
+/// The sink's subscription, with a pattern replaced by the topics that it matches if those are known.
+async fn current_topics(sink: &SinkConnector) -> Topics {
+    if let Topics::Matching(_) = sink.topics
+        && let Ok(partitions) = partition_lags(sink).await
+        && !partitions.is_empty()
+    {
+        return Topics::Named(partitions.into_iter().map(|lag| lag.topic).collect());
+    }
+    sink.topics.clone()
+}
+
+fn feeds(source: &SourceConnector, topics: &Topics) -> bool {
+    match topics {
         Topics::Named(topics) => topics.iter().any(|topic| may_publish_to(source, topic)),
         Topics::Matching(_) => true,
     }

@@ -36,7 +36,10 @@ fn the_events_of_a_key_show_their_types_and_times() {
         answer.body
     };
     let body = ask(r#"{"key": "k"}"#);
-    assert_eq!(ask(r#"{"text": "k"}"#), body);
+    let after_time = |answer: &str| answer.split_once(" UTC.").unwrap().1.to_owned();
+    assert_eq!(after_time(&ask(r#"{"text": "k"}"#)), after_time(&body));
+    let padded = ask(r#"{"text": "k "}"#);
+    assert!(padded.contains("ends with a space"), "{padded}");
     let nowhere = ask(r#"{"id": "<b>nowhere"}"#);
     for text in ["nowhere", "unknown", "Check the id"] {
         assert!(nowhere.contains(text), "{text}: {nowhere}");

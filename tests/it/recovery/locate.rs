@@ -254,6 +254,9 @@ fn each_sink_reports_its_own_state() {
     run_files(&words, &outbox.worker, &[&ordered, &outbox.connector])
         .expect(0)
         .says(&["ordered: skipped; its dead-letter record was discarded"]);
+    run_files(&words, &outbox.worker, &[&stopped, &outbox.connector])
+        .expect(0)
+        .says(&["stopped: pending; the sink has not applied it yet"]);
     run_files(&words, &outbox.worker, &[&ordered])
         .expect(2)
         .says(&["one source"]);

@@ -196,9 +196,15 @@ impl Condition {
             Self::KeyIn(_) if columns.key_is_computed => Self::All.sql(table),
             Self::OnePerRoute if columns.route_is_computed => Self::All.sql(table),
             Self::KeyIn(keys) => {
-                let keys: Vec<String> = keys.iter().map(|key| literal(key)).collect();
                 let key = column_or_null(&columns.key, "text");
-                format!("{key}::text = ANY (ARRAY[{}]::text[])", keys.join(", "))
+                // A cast drops the padding of `char(n)`, which the record's key has. Only the cast can use an index.
+                let text = if keys.iter().any(|key| key.ends_with(' ')) {
+                    format!("pg_catalog.concat({key})")
+                } else {
+                    format!("{key}::text")
+                };
+                let keys: Vec<String> = keys.iter().map(|key| literal(key)).collect();
+                format!("{text} = ANY (ARRAY[{}]::text[])", keys.join(", "))
             }
             Self::OnePerRoute => format!(
                 "ctid = ANY (ARRAY(SELECT min(ctid) FROM {} GROUP BY tableoid, {}))",

@@ -183,8 +183,8 @@ impl<'a> Locator<'a> {
         &mut self,
         query: &EventQuery,
     ) -> Result<(EventQuery, Vec<(Row, String)>), Failure> {
-        if query.by_id && query.by_key && is_uuid(&query.text) {
-            let id = EventQuery::from(Target::Id(query.text.clone()));
+        if query.by_id && query.by_key && is_uuid(query.id()) {
+            let id = EventQuery::from(Target::Id(query.id().to_owned()));
             let key = EventQuery::from(Target::Key(query.text.clone()));
             let rows = self.read_rows(&id).await?;
             let selections = self.comparison.selections.clone();
@@ -198,9 +198,9 @@ impl<'a> Locator<'a> {
 
     async fn read_rows(&mut self, query: &EventQuery) -> Result<Vec<(Row, String)>, Failure> {
         let mut selections = self.comparison.in_every_table(&if query.by_key {
-            Condition::KeyIn(query.spellings())
+            Condition::KeyIn(query.key_spellings())
         } else {
-            Condition::IdIn(query.spellings())
+            Condition::IdIn(query.id_spellings())
         });
         // For each table that SQL cannot search, the rows that have the key.
         let mut with_key = HashMap::new();
@@ -216,7 +216,7 @@ impl<'a> Locator<'a> {
             if query.by_key && query.by_id {
                 selection
                     .conditions
-                    .push(Condition::IdIn(query.spellings()));
+                    .push(Condition::IdIn(query.id_spellings()));
             }
         }
         self.comparison.select(selections);

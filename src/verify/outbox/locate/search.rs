@@ -56,30 +56,48 @@ impl EventQuery {
         }
     }
 
-    /// The forms of the requested id or key to search for: the text as given and, for a UUID, as
-    /// Postgres prints it.
-    pub(super) fn spellings(&self) -> Vec<String> {
-        let uuid = Uuid::try_parse(&self.text)
-            .ok()
-            .map(|uuid| uuid.to_string());
-        std::iter::once(self.text.clone()).chain(uuid).collect()
+    /// The id that is looked for. A text that may be either loses the spaces that came with a paste,
+    /// but only as an id, because they can be a part of a key.
+    pub(super) fn id(&self) -> &str {
+        if self.by_key {
+            self.text.trim()
+        } else {
+            &self.text
+        }
     }
 
-    fn matches(&self, found: &str) -> bool {
-        found == self.text
-            || Uuid::try_parse(&self.text).is_ok_and(|uuid| Uuid::try_parse(found) == Ok(uuid))
+    pub(super) fn id_spellings(&self) -> Vec<String> {
+        let mut ids = spellings(self.id());
+        if self.id() != self.text {
+            ids.push(self.text.clone());
+        }
+        ids
+    }
+
+    pub(super) fn key_spellings(&self) -> Vec<String> {
+        spellings(&self.text)
     }
 
     pub(super) fn matches_id(&self, id: &str) -> bool {
-        self.by_id && self.matches(id)
+        self.by_id && (id == self.text || is_spelling(self.id(), id))
     }
 
     /// Whether a record's key, as plain text or as JSON, is the one that is looked for.
     pub(super) fn matches_key(&self, key: &[u8]) -> bool {
         self.by_key
-            && (str::from_utf8(key).is_ok_and(|key| self.matches(key))
-                || self.matches(&decode_event_id(key)))
+            && (str::from_utf8(key).is_ok_and(|key| is_spelling(&self.text, key))
+                || is_spelling(&self.text, &decode_event_id(key)))
     }
+}
+
+/// The forms of an id or key to search for: the text as given and, for a UUID, as Postgres prints it.
+fn spellings(text: &str) -> Vec<String> {
+    let uuid = Uuid::try_parse(text).ok().map(|uuid| uuid.to_string());
+    std::iter::once(text.to_owned()).chain(uuid).collect()
+}
+
+fn is_spelling(text: &str, found: &str) -> bool {
+    found == text || Uuid::try_parse(text).is_ok_and(|uuid| Uuid::try_parse(found) == Ok(uuid))
 }
 
 /// Whether the connector's routing can produce this topic name. May be true for others too.
@@ -192,4 +210,20 @@ fn is_dead_letter(record: &BorrowedMessage<'_>) -> bool {
             .iter()
             .any(|prefix| header.key.starts_with(prefix))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spaces_are_a_part_of_a_key_but_not_of_a_pasted_id() {
+        let query = EventQuery::id_or_key("7 ".to_owned());
+        assert!(query.matches_key(b"7 ") && query.matches_key(br#""7 ""#));
+        assert!(!query.matches_key(b"7"));
+        assert!(query.matches_id("7") && query.matches_id("7 "));
+        assert_eq!(query.key_spellings(), ["7 "]);
+        assert_eq!(query.id_spellings(), ["7", "7 "]);
+        assert!(!EventQuery::from(Target::Id("7 ".to_owned())).matches_id("7"));
+    }
 }

@@ -69,6 +69,7 @@ async function refresh() {
         patch(main, fresh.querySelector("main") ?? fresh);
         document.title = title ?? `${main.querySelector("h1").textContent} – walpost`;
         loadLetters();
+        renewSearch();
     } catch {
         old = true;
     }
@@ -110,19 +111,56 @@ async function loadLetters() {
 }
 
 /** The id or key travels in the body, because URLs end up in logs. 202 means that the search continues. */
+async function locate(body) {
+    let answer;
+    do answer = await request(byId("find-form").dataset.search, { method: "POST", body }); while (answer.status === 202);
+    return part(answer);
+}
+
+/** `shown` is the search whose result is on the page, and `renewal` its running repetition. */
+const searches = { shown: null, renewal: null, actions: 0 };
+/** Changes when a result has probably become outdated. */
+const circumstances = () =>
+    `${searches.actions} ${document.querySelector("#head .state")?.textContent} ${byId("letters-part")?.dataset.pending}`;
+
 async function search(form) {
     if (form.ariaBusy) return;
-    const body = JSON.stringify({ text: byId("find-text").value.trim() });
+    const body = JSON.stringify({ text: byId("find-text").value });
     form.ariaBusy = "true";
+    searches.shown = null;
     byId("found").textContent = "Searching the outbox and Kafka …";
+    // The process runs one search at a time.
+    await searches.renewal;
+    const began = performance.now();
+    const version = circumstances();
     try {
-        let answer;
-        do answer = await request(form.dataset.search, { method: "POST", body }); while (answer.status === 202);
-        byId("found").replaceChildren(await part(answer));
+        byId("found").replaceChildren(await locate(body));
+        searches.shown = { body, version, changed: began, began, ended: performance.now() };
     } catch (error) {
         byId("found").textContent = `The search failed: ${error.message}`;
     }
     form.ariaBusy = null;
+}
+
+/**
+ * Repeats the search while an event has yet to arrive. A search may read whole topics, so it rests
+ * three times as long as it took, and the intervals double until the circumstances change.
+ */
+function renewSearch() {
+    const { shown } = searches;
+    if (!shown || searches.renewal || !document.querySelector("#found [data-open]")) return;
+    const now = performance.now();
+    const version = circumstances();
+    const hasChanged = version !== shown.version;
+    const rest = Math.max(3 * (shown.ended - shown.began), hasChanged ? 0 : shown.began - shown.changed);
+    if (now < shown.ended + rest) return;
+    Object.assign(shown, { version, began: now, changed: hasChanged ? now : shown.changed });
+    // After a failure, the earlier result stays with its time.
+    searches.renewal = locate(shown.body).catch(() => null).then((fresh) => {
+        if (searches.shown === shown && fresh?.getElementById("found-scope")) patch(byId("found"), fresh);
+        shown.ended = performance.now();
+        searches.renewal = null;
+    });
 }
 
 function say(text) {
@@ -155,6 +193,7 @@ function ask(button) {
             confirm.disabled = false;
         }
         listed.version = null;
+        searches.actions += 1;
         refresh();
     };
     byId("ask").showModal();

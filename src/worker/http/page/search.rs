@@ -11,9 +11,9 @@ use rdkafka::Message as _;
 use serde::Deserialize;
 
 use super::html;
-use super::words::{many, sentence};
+use super::words::{many, sentence, timestamp};
 use crate::admin::locate::Located;
-use crate::admin::locate::advice::advice;
+use crate::admin::locate::advice::{ConnectorErrors, advice};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::text::rfc3339;
 use crate::config::Config;
@@ -39,6 +39,8 @@ enum Question {
 #[template(path = "found.html", config = "src/worker/http/page/askama.toml")]
 struct Answer {
     error: Option<String>,
+    /// What was searched, and when.
+    scope: String,
     summary: String,
     omissions: Vec<String>,
     events: Vec<Event>,
@@ -78,9 +80,11 @@ pub(super) async fn find(
             );
         }
     };
-    let sought = if query.by_id { "id or key" } else { "key" };
-    match herder.locate(&name, query).await {
-        Ok(Some(found)) => html(&Answer::new(found, sought)),
+    match herder.locate(&name, query.clone()).await {
+        Ok(Some(found)) => {
+            let errors = herder.errors_of(&found.config);
+            html(&Answer::new(found, &query, &errors))
+        }
         Ok(None) => StatusCode::ACCEPTED.into_response(),
         Err(refusal) => html(&Answer {
             error: Some(refusal.to_string()),
@@ -90,12 +94,23 @@ pub(super) async fn find(
 }
 
 impl Answer {
-    fn new(found: EventSearchResult, sought: &str) -> Self {
+    fn new(found: EventSearchResult, query: &EventQuery, errors: &ConnectorErrors) -> Self {
+        let sought = if query.by_id { "id or key" } else { "key" };
+        let source = found.config.connectors.first();
         let total = found.events.len();
         let events = found.events.iter().skip(total.saturating_sub(SHOWN));
         Self {
             error: None,
+            scope: format!(
+                "The outbox events of {}, as of {}.",
+                source.map_or("", |source| source.name()),
+                timestamp(found.began_ms as f64 / 1e3)
+            ),
             summary: match total {
+                0 if query.text.trim() != query.text => format!(
+                    "No row, record or dead-letter record has this {sought}. The text begins or ends with a \
+                     space, which counts as a part of a key."
+                ),
                 0 => format!(
                     "No row, record or dead-letter record has this {sought}. Check that its transaction committed; \
                      cleanup and retention may also have removed the event."
@@ -108,17 +123,28 @@ impl Answer {
                 ),
             },
             events: events
-                .map(|located| Event::new(&found.config, located))
+                .map(|located| Event::new(&found.config, located, errors))
                 .collect(),
             omissions: found.omissions,
         }
     }
+
+    /// Whether an event has yet to arrive somewhere, so that the page's script repeats the search.
+    fn is_open(&self) -> bool {
+        let mut stages = self.events.iter().flat_map(|event| &event.stages);
+        stages.any(|stage| {
+            matches!(
+                &*stage.state,
+                "pending" | "waiting" | "dead-lettered" | "missing"
+            )
+        })
+    }
 }
 
 impl Event {
-    fn new(config: &Config, located: &Located) -> Self {
+    fn new(config: &Config, located: &Located, errors: &ConnectorErrors) -> Self {
         let Located { event, sinks, .. } = located;
-        let (of_source, of_sinks) = advice(config, located);
+        let (of_source, of_sinks) = advice(config, located, errors);
         let name = config.connectors.first().map_or("", |source| source.name());
         let mut source = Stage::new(format!("source {name}"), event.state.label(), &of_source);
         source
