@@ -203,6 +203,9 @@ pub(super) fn render_connectors(verdict: &Verdict) -> String {
             }
             output += &layout.steps(2, &verification.steps);
         }
+        if let Some(recovery) = &connector.recovery {
+            output += &layout.item(2, recovery);
+        }
         for note in connector.own_notes() {
             output += &render_note(layout, note);
         }

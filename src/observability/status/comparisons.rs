@@ -63,16 +63,16 @@ pub(crate) struct Recoveries {
     pub(crate) published_rows: u64,
     /// Events in Kafka whose rows a failover or restore has removed.
     pub(crate) removed_rows: u64,
-    #[serde(skip_deserializing)]
-    last: Option<LastRecovery>,
+    pub(crate) last: Option<LastRecovery>,
 }
 
-#[derive(Debug, Clone, Serialize)]
-struct LastRecovery {
-    cause: &'static str,
-    published_rows: u64,
-    removed_rows: u64,
-    timestamp_seconds: f64,
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LastRecovery {
+    pub(crate) cause: String,
+    pub(crate) published_rows: u64,
+    pub(crate) removed_rows: u64,
+    pub(crate) timestamp_seconds: f64,
 }
 
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Comparisons {
         recoveries.published_rows += published_rows;
         recoveries.removed_rows += removed_rows;
         recoveries.last = Some(LastRecovery {
-            cause,
+            cause: cause.to_owned(),
             published_rows,
             removed_rows,
             timestamp_seconds: seconds(Now::read().unix_us),

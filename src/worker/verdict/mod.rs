@@ -16,6 +16,7 @@ mod outage;
 mod partitions;
 #[cfg(test)]
 mod recorded_tests;
+mod recovery;
 mod shared;
 #[cfg(test)]
 mod shared_tests;
@@ -118,6 +119,9 @@ pub(crate) struct ConnectorVerdict {
     pub(crate) runs: Vec<RunStatus>,
     /// How far a source's delivery is verified; `None` if this process does not know.
     pub(crate) verification: Option<Verification>,
+    /// A sentence about the automatic recoveries since the connector's process started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) recovery: Option<String>,
     /// The connector's problems, the most severe first.
     pub(crate) problems: Vec<ProblemNote>,
     /// What is worth knowing about the connector, and is no problem.
@@ -167,6 +171,7 @@ impl ConnectorVerdict {
                 .ok()
                 .and_then(Verification::of)
                 .map(|verification| verification.for_connector(&seen.files)),
+            recovery: seen.figures.as_ref().ok().and_then(recovery::describe),
             problems,
             notes: seen
                 .figures

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use postgres::Client;
 
 use crate::postgres::failover::wait_replayed;
+use crate::support::command::run;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::pause::{Pause, Pauses};
 use crate::support::postgres::Shutdown;
@@ -51,6 +52,11 @@ fn assert_reported(walpost: &mut Walpost, cause: &str, line: &str) {
         assert_eq!(metrics.get(metric, &[]), last[member].as_f64());
     }
     assert!(walpost.get("/page/fleet").body.contains(cause));
+    let printed = run(&["status", &format!("127.0.0.1:{}", walpost.port())]).stdout;
+    let result = format!("({cause}): published {} row", last["published_rows"]);
+    let is_recovery =
+        |line: &str| line.contains("Recovered automatically") && line.contains(&result);
+    assert!(printed.lines().any(is_recovery), "{printed}");
 }
 
 fn recreate_slot(outbox: &mut Outbox) {
