@@ -33,6 +33,7 @@ pub(crate) use reports::{
 };
 pub(crate) use scrape::familiar::ConnectStates;
 pub(crate) use scrape::{StatusLevel, render};
+pub(crate) use status::actions::{OperatorAction, RunningAction};
 pub(crate) use status::change_events::{InitialLoad, SnapshotPhase, StreamingGuard, TableSnapshot};
 pub(crate) use status::comparisons::{DeadLetterOutcomes, Recoveries, VerificationStatus};
 pub(crate) use status::concerns::ConcernKind;

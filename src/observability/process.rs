@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::clock::Now;
 use super::reports::{About, Direction};
+use super::status::actions::ActionLog;
 use super::status::role::SlotRole;
 use super::telemetry::{Reporter, Telemetry};
 
@@ -23,6 +24,7 @@ pub(super) struct Process {
     pub(super) started: Instant,
     pub(super) started_unix_us: i64,
     connectors: Mutex<Vec<Arc<Reporter>>>,
+    actions: ActionLog,
     /// Whether the worker answers REST requests for its whole cluster, which makes it always ready.
     pub(super) serves_cluster: AtomicBool,
 }
@@ -42,6 +44,7 @@ impl Observability {
                 started: now.monotonic,
                 started_unix_us: now.unix_us,
                 connectors: Mutex::default(),
+                actions: ActionLog::default(),
                 serves_cluster: AtomicBool::new(false),
             }),
         }
@@ -68,6 +71,10 @@ impl Observability {
             .connectors
             .lock()
             .retain(|reporter| !telemetry.reports_as(reporter));
+    }
+
+    pub(crate) fn actions(&self) -> &ActionLog {
+        &self.process.actions
     }
 
     /// The topics to which connector `name` has written.

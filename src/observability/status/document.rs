@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::actions::ACTION_KIND;
 use super::board::Board;
 use super::change_events::ChangeEventStatus;
 use super::concerns::Concern;
@@ -182,7 +183,11 @@ impl ProcessStatus {
         let reporters = observability.connectors();
         let connectors: Vec<_> = reporters
             .iter()
-            .map(|reporter| ConnectorStatus::new(reporter, now))
+            .map(|reporter| {
+                let mut status = ConnectorStatus::new(reporter, now);
+                status.add_actions(&observability.actions().list(&status.name));
+                status
+            })
             .collect();
         Self {
             version: env!("CARGO_PKG_VERSION"),
@@ -263,6 +268,16 @@ impl ConnectorStatus {
         }
     }
 
+    /// Adds the actions among `activities` to the recent activity, whose newest entry comes first.
+    fn add_actions(&mut self, activities: &[RecentActivity]) {
+        let actions = activities
+            .iter()
+            .filter(|activity| activity.kind == ACTION_KIND);
+        self.recent.extend(actions.cloned());
+        self.recent
+            .sort_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago));
+    }
+
     /// Whether another worker has sent the views of some problems, but not their list. A connector
     /// without problems omits the list too, so its absence alone means nothing.
     pub(crate) fn lacks_problem_list(&self) -> bool {
@@ -277,6 +292,7 @@ impl ConnectorStatus {
     /// and a source may have skipped or lost events before it became a standby.
     pub(crate) fn merge(&mut self, other: &Self) {
         self.runs.extend_from_slice(&other.runs);
+        self.add_actions(&other.recent);
         self.skipped_events += other.skipped_events;
         self.source
             .loss_causes

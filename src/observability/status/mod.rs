@@ -1,5 +1,6 @@
 //! The current condition of each connector, and the health checks and `/status` that follow from it.
 
+pub(super) mod actions;
 pub(super) mod board;
 pub(super) mod change_events;
 pub(super) mod comparisons;

@@ -11,11 +11,11 @@ use crate::common::log::LogCode;
 use crate::common::redact::redact;
 use crate::observability::clock::Now;
 
-const MAX_ENTRIES: usize = 20;
+pub(super) const MAX_ENTRIES: usize = 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct RecentActivity {
-    /// The kind of activity: `error`, `recovery` or `verification`.
+    /// The kind of activity: `error`, `recovery`, `verification` or `action`.
     pub(crate) kind: String,
     pub(crate) text: String,
     pub(crate) runbook: String,

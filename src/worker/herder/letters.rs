@@ -10,6 +10,7 @@ use super::{ConfigStore, Herder, REQUEST_TIMEOUT, Refusal, find};
 use crate::admin::dlq::{Queue, Selection, waiting_letters};
 use crate::common::error::Failure;
 use crate::config::{Config, Definition};
+use crate::observability::OperatorAction;
 
 /// The maximum number of dead-letter records in a listing. Further records are only counted.
 const MAX_LISTED_RECORDS: usize = 100;
@@ -85,18 +86,34 @@ impl Herder {
             }
             Selection::Matching(_) => None,
         };
+        let running = self.begin_action(
+            &name,
+            match action {
+                LetterAction::Replay => OperatorAction::Replay,
+                LetterAction::Discard => OperatorAction::Discard,
+            },
+        );
         let settling = run_local_on_thread(move || async move {
             let _claim = claim;
-            let config = resolved(&definition).await?;
-            let queue = Queue::of(&config)?;
-            let settled = match action {
-                LetterAction::Replay => queue.replay(&filter, &by).await,
-                LetterAction::Discard => queue.discard(&filter, &by).await,
-            };
-            // Log the result, because the client may have stopped waiting.
+            let settled = async {
+                let config = resolved(&definition).await?;
+                let queue = Queue::of(&config)?;
+                match action {
+                    LetterAction::Replay => queue.replay(&filter, &by).await,
+                    LetterAction::Discard => queue.discard(&filter, &by).await,
+                }
+            }
+            .await;
+            // The client may have stopped waiting for the result.
             match &settled {
-                Ok(done) => tracing::info!(connector = name, by, "{done}"),
-                Err(failure) => tracing::info!(connector = name, by, "dead letters: {failure}"),
+                Ok(done) => {
+                    tracing::info!(connector = name, by, "{done}");
+                    running.succeeded(done);
+                }
+                Err(failure) => {
+                    tracing::info!(connector = name, by, "dead letters: {failure}");
+                    running.failed(failure.diagnostic().without_remedy());
+                }
             }
             settled.map(|done| done.to_string())
         });

@@ -29,7 +29,9 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::{Config, Definition, EditedFile, Endpoints, KafkaProperties, Properties};
 use crate::kafka::Inspector;
-use crate::observability::{MetricsFormat, Observability, StatusLevel, render};
+use crate::observability::{
+    MetricsFormat, Observability, OperatorAction, RunningAction, StatusLevel, render,
+};
 use crate::worker::cluster::{self, Cluster};
 use crate::worker::edits::EditWatcher;
 use crate::worker::fleet::{Assignment, Fleet, RunState};
@@ -42,6 +44,7 @@ pub(crate) use brokers::KafkaOutage;
 pub(crate) use letters::{LetterAction, WaitingLetters};
 pub(crate) use locate::EventSearchResult;
 pub(crate) use old_keys::DeletedOldKeys;
+pub(crate) use snapshots::receipt_message;
 
 use brokers::BrokerProbe;
 use offsets::run_on_thread;
@@ -54,6 +57,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for Kafka's cluster id. The timeout is short because some health checks request
 /// `GET /`, which includes the id.
 const CLUSTER_ID_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The results of actions, as the recent activity shows them.
+const UNTIL_RESUMED: &str = "it lasts until the connector is resumed or this process ends";
+const STORED: &str = "the request is stored for all workers";
 
 /// Manages a worker's connectors on behalf of the REST API and the web UI. Cheap to clone.
 #[derive(Clone)]
@@ -190,6 +197,11 @@ impl Herder {
     /// The registry to which this process's connectors report their status and metrics.
     pub(crate) fn observability(&self) -> &Observability {
         self.fleet.observability()
+    }
+
+    /// Lists `action` in the recent activity of connector `name`.
+    fn begin_action(&self, name: &str, action: OperatorAction) -> RunningAction {
+        self.observability().actions().begin(name, action)
     }
 
     /// All metrics of the process.
@@ -389,9 +401,11 @@ impl Herder {
                 let definition = self.definition_of(name)?;
                 let cluster = topics.cluster()?.clone();
                 let name = name.to_owned();
+                let observability = self.observability().clone();
                 confirm_write(async move {
                     let deleted = cluster.delete(&name).await;
                     if deleted.is_ok() {
+                        observability.actions().forget(&name);
                         slots::warn_if_slot_remains(definition);
                     }
                     deleted
@@ -406,6 +420,15 @@ impl Herder {
         self.info(name).map_err(|refusal| {
             refusal.with_not_found_message(format!("Unknown connector {name}"))
         })?;
+        let (action, result) = match target {
+            Target::Running => (
+                OperatorAction::Resume,
+                "the connector is no longer paused or stopped",
+            ),
+            Target::Paused => (OperatorAction::Pause, UNTIL_RESUMED),
+            Target::Stopped => (OperatorAction::Stop, UNTIL_RESUMED),
+        };
+        let action = self.begin_action(name, action);
         let name = name.to_owned();
         match &self.store {
             ConfigStore::Files(_) => {
@@ -417,11 +440,14 @@ impl Herder {
                         Target::Stopped => fleet.stop(&name).await,
                     }
                 };
-                run_detached(moved).await.map(drop)
+                run_detached(reported(action, result, moved))
+                    .await
+                    .map(drop)
             }
             ConfigStore::Topics(topics) => {
                 let cluster = topics.cluster()?.clone();
-                confirm_write(async move { cluster.aim(&name, target).await }).await
+                let stored = async move { cluster.aim(&name, target).await };
+                confirm_write(reported(action, STORED, stored)).await
             }
         }
     }
@@ -436,16 +462,19 @@ impl Herder {
         if !status.mark_restarting(restart) {
             return Ok(status);
         }
+        let action = self.begin_action(name, OperatorAction::Restart);
         let name = name.to_owned();
         match &self.store {
             ConfigStore::Files(_) => {
                 let fleet = self.fleet.clone();
-                run_detached(async move { fleet.restart(&name).await }).await?;
+                let restarted = async move { fleet.restart(&name).await };
+                run_detached(reported(action, "the previous run has ended", restarted)).await?;
             }
             ConfigStore::Topics(topics) => {
                 let cluster = topics.cluster()?.clone();
                 let only_failed = restart.only_failed;
-                confirm_write(async move { cluster.restart(&name, only_failed).await }).await?;
+                let stored = async move { cluster.restart(&name, only_failed).await };
+                confirm_write(reported(action, STORED, stored)).await?;
             }
         }
         Ok(status)
@@ -524,6 +553,20 @@ impl Herder {
 
 fn find<'a>(files: &'a [Assignment], name: &str) -> Option<&'a Assignment> {
     files.iter().find(|one| one.connector.name() == name)
+}
+
+/// Runs `work`, and ends `action` with its failure or else with `result`.
+async fn reported(
+    action: RunningAction,
+    result: &'static str,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let outcome = work.await;
+    match &outcome {
+        Ok(()) => action.succeeded(result),
+        Err(failure) => action.failed(failure.diagnostic().without_remedy()),
+    }
+    outcome
 }
 
 /// Runs `work` in a task that outlives the request. Returns true if `work` has succeeded within

@@ -11,6 +11,7 @@ use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::verify::findings::Findings;
 use crate::admin::verify::{Verified, verify};
 use crate::common::log::{LogCode, warn};
+use crate::observability::OperatorAction;
 
 /// The maximum number of event ids that a repair's message lists for one finding.
 const NAMED_IDS: usize = 20;
@@ -40,6 +41,7 @@ impl Herder {
         let claim = Claim::acquire("repair", name).ok_or_else(|| {
             Refusal::Exists("a repair of this connector is already running".to_owned())
         })?;
+        let action = self.begin_action(name, OperatorAction::Repair);
         let name = name.to_owned();
         let fleet = self.fleet.clone();
         let repairing = run_local_on_thread(move || async move {
@@ -56,15 +58,22 @@ impl Herder {
             match &repair {
                 Ok(done) if !done.has_failed => {
                     tracing::info!(connector = name, by, "repair: {}", done.message);
+                    action.succeeded(&done.message);
                 }
-                Ok(done) => warn!(
-                    LogCode::RepairFailed,
-                    connector = name,
-                    by,
-                    "repair: {}",
-                    done.message
-                ),
-                Err(failure) => warn!(failure.code(), connector = name, by, "repair: {failure}"),
+                Ok(done) => {
+                    warn!(
+                        LogCode::RepairFailed,
+                        connector = name,
+                        by,
+                        "repair: {}",
+                        done.message
+                    );
+                    action.failed(&done.message);
+                }
+                Err(failure) => {
+                    warn!(failure.code(), connector = name, by, "repair: {failure}");
+                    action.failed(failure.diagnostic().without_remedy());
+                }
             }
             fleet.request_verification(&name);
             repair

@@ -9,7 +9,7 @@ use super::offsets::run_local_on_thread;
 use super::{Herder, REQUEST_TIMEOUT, Refusal, run_detached};
 use crate::admin::named_keys::{KeyOptions, Lookup, look_up};
 use crate::config::{Connector, SnapshotRequest};
-use crate::observability::MarkedTable;
+use crate::observability::{MarkedTable, OperatorAction};
 use crate::publish::requests::{SnapshotReceipt, StreamCall, StreamRequest};
 use crate::source::tables::ComparisonResult;
 
@@ -70,14 +70,21 @@ impl Herder {
         let is_stop = request.is_stop;
         let tables = request.tables.join(",");
         tracing::info!(connector = name, by, tables, is_stop, "snapshot request");
+        let action = if is_stop {
+            OperatorAction::StopSnapshot
+        } else {
+            OperatorAction::Snapshot
+        };
+        // Without an answer, the request may still take effect, so its result stays unknown.
+        let action = self.begin_action(name, action);
         let receipt = call(&calls, StreamRequest::Snapshot(request)).await?;
         if is_stop || !receipt.tables.is_empty() {
+            action.succeeded(receipt_message(&receipt, is_stop));
             Ok(receipt)
         } else {
-            Err(Refusal::Invalid(format!(
-                "refused {}",
-                receipt.refused.join("; ")
-            )))
+            let refusal = format!("refused {}", receipt.refused.join("; "));
+            action.failed(&refusal);
+            Err(Refusal::Invalid(refusal))
         }
     }
 
@@ -159,6 +166,22 @@ impl Herder {
             None => Ok(()),
         }
     }
+}
+
+/// Describes what a request to start or stop snapshots has done.
+pub(crate) fn receipt_message(receipt: &SnapshotReceipt, is_stop: bool) -> String {
+    let mut message = match (is_stop, receipt.tables.join(", ")) {
+        (true, names) if names.is_empty() => "no such snapshot is running".to_owned(),
+        (true, names) => format!("stopped the snapshot of {names}"),
+        (false, names) => format!("queued a snapshot of {names}"),
+    };
+    message.extend(
+        receipt
+            .refused
+            .iter()
+            .map(|cause| format!("; refused {cause}")),
+    );
+    message
 }
 
 fn not_streaming() -> Refusal {

@@ -71,6 +71,7 @@ pub(super) fn requester(user: Option<Extension<AuthenticatedUser>>) -> String {
 
 /// Builds the HTTP 202 response for an operation that continues in the background.
 pub(super) fn in_progress() -> Response {
-    let message = "still in progress; the result will be logged";
+    let message =
+        "still in progress; the result will be in the log, and in the connector's recent activity";
     (StatusCode::ACCEPTED, Json(json!({ "message": message }))).into_response()
 }

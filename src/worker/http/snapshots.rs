@@ -24,9 +24,8 @@ use crate::config::syntax::key_list::{
     DEFAULT_MAX_DELETES, MAX_DRY_RUN_KEYS, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
 };
 use crate::observability::{ConcernKind, MarkedTable};
-use crate::publish::requests::SnapshotReceipt;
 use crate::source::tables::ComparisonResult;
-use crate::worker::herder::{Herder, Refusal};
+use crate::worker::herder::{Herder, Refusal, receipt_message};
 
 const TOO_MANY_KEYS: &str = "it has more than 1,000 keys, or more than 48 KiB of them";
 
@@ -155,15 +154,8 @@ async fn change<const IS_STOP: bool>(
         }
         request = SnapshotRequest::for_keys(found.table, found.named);
     }
-    let SnapshotReceipt {
-        tables, refused, ..
-    } = herder.snapshot(&name, request, requester(user)).await?;
-    let mut message = match (IS_STOP, tables.join(", ")) {
-        (true, names) if names.is_empty() => "no such snapshot is running".to_owned(),
-        (true, names) => format!("stopped the snapshot of {names}"),
-        (false, names) => format!("queued a snapshot of {names}"),
-    };
-    message.extend(refused.iter().map(|cause| format!("; refused {cause}")));
+    let receipt = herder.snapshot(&name, request, requester(user)).await?;
+    let mut message = receipt_message(&receipt, IS_STOP);
     message.extend(omitted.notes().iter().map(|note| format!("; {note}")));
     let code = if IS_STOP {
         StatusCode::OK
@@ -172,8 +164,8 @@ async fn change<const IS_STOP: bool>(
     };
     let answer = Receipt {
         message,
-        tables,
-        refused,
+        tables: receipt.tables,
+        refused: receipt.refused,
         omitted,
     };
     Ok((code, Json(answer)).into_response())

@@ -189,7 +189,8 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     };
     browser.run("document.querySelector('[aria-label=\"Pause orders\"]').focus()");
     browser.click("[aria-label='Pause orders']");
-    browser.wait_text("#ask-effect", "keeps its slot", wait::SOON);
+    let effect = browser.wait_text("#ask-effect", "keeps its slot", wait::SOON);
+    assert!(effect.contains("restart the process"), "{effect}");
     expect_sound(&browser);
     press(&browser, "Cancel");
     assert_eq!(state(&mut walpost), "RUNNING");
@@ -361,6 +362,12 @@ fn each_process_of_a_cluster_shows_what_the_other_one_does() {
         wait::SOON,
         || shown(other).is_some_and(|page| page.contains(&holder) && page.contains(" ago")),
     );
+    let path = format!("/connectors/{}", scene.name);
+    http::send(port, "PUT", &format!("{path}/resume"), &[], "").unwrap();
+    let page = second.get(&format!("/page{path}")).body;
+    for text in ["resume succeeded", "The pause is stored"] {
+        assert!(page.contains(text), "{text}: {page}");
+    }
     first.kill();
     wait::until("the second one has taken it over", wait::SOON, || {
         shown(other).is_some_and(|page| page.contains("streaming"))

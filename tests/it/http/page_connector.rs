@@ -7,6 +7,7 @@ use std::thread;
 use serde_json::json;
 
 use super::page::{expect_sound, fleet, inspect, press};
+use crate::support::advice::paste;
 use crate::support::consumer::numbers;
 use crate::support::kafka::{Kafka, Options};
 use crate::support::wait::{self, SOON};
@@ -98,12 +99,16 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     browser.wait_text("#activity", "erifi", SOON);
     inspect(&browser, "well");
 
-    search(&browser, &event_id(1));
+    wait::until("the sink has applied it", SOON, || {
+        scene.number("select count(*) from effect") == Some(1)
+    });
+    search(&browser, &format!(" {} ", event_id(1)));
     expect_text(
         &browser,
         "#found",
         &["published", &topic, "offset 0", "sink order-view"],
     );
+    expect_text(&browser, "#found-scope", &[ODD_NAME, "as of 2", " UTC"]);
     inspect(&browser, "search-found");
     search(&browser, "nobody");
     let nothing = "No row, record or dead-letter record has this id or key";
@@ -145,9 +150,6 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
         "#setup",
         &[&scene.name, &topic, "connect-order-view"],
     );
-    wait::until("the sink has applied it", SOON, || {
-        scene.number("select count(*) from effect") == Some(1)
-    });
     search(&browser, &event_id(1));
     browser.wait_text("#found", "applied", SOON);
     inspect(&browser, "sink");
@@ -244,6 +246,25 @@ fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
     press(&browser, "Replay all");
     browser.wait_text("#letters-part", "No pending records", SOON);
     assert_eq!(numbers(&scene.records("order")), [2, 3, 4]);
+    let results = [
+        "replay failed",
+        "discard succeeded",
+        "replayed 2 dead letters",
+    ];
+    expect_text(&browser, "#activity", &results);
+
+    // The answer for a blocked event follows the queue, and its command replays the event.
+    for (n, aggregate) in [(5, "not a topic"), (6, "order"), (7, "order")] {
+        insert(&mut scene, n, aggregate);
+    }
+    browser.wait_text("#letters-part", "3 pending", SOON);
+    search(&browser, &event_id(7));
+    browser.wait_text("#found", "behind 2 earlier events", SOON);
+    confirm("Discard", 5);
+    browser.wait_text("#found", "behind 1 earlier event of", SOON);
+    paste(&browser.text("#found .step:last-of-type"), port).expect(0);
+    browser.wait_text("#found .state", "published", SOON);
+    assert_eq!(numbers(&scene.records("order")), [2, 3, 4, 6, 7]);
     browser.wait_text("#verdict", "All is well", SOON);
 
     open(&browser, &mut walpost, "parcels");
@@ -260,6 +281,90 @@ fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
         missing.status == 404 && !missing.body.contains("<nobody>"),
         "{missing:?}"
     );
+}
+
+#[test]
+fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
+    let (browser, mut scene) = (Browser::start(), Scene::new("console"));
+    let [orders, _, _, view, _] = fleet(&mut scene);
+    scene.sql(&format!(
+        "delete from outbox;
+         alter table outbox alter aggregateid type char(12);
+         alter table effect add constraint closed check (event_id not in ('{}', '{}'));
+         create table copy (like effect including all)",
+        event_id(1),
+        event_id(3)
+    ));
+    let tolerant = view
+        .clone()
+        .named("tolerant")
+        .set(
+            "apply.statement",
+            "insert into copy (event_id) values (:id)",
+        )
+        .set("errors.tolerance", "all")
+        .set(
+            "errors.deadletterqueue.topic.name",
+            &format!("{}-rejected", scene.name),
+        )
+        .set("errors.deadletterqueue.order", "none");
+    let other_topic = format!("CHANGES-{}", scene.name.to_uppercase());
+    let other = view
+        .clone()
+        .named("other")
+        .without("topics")
+        .set("topics.regex", &other_topic);
+    for topic in [&other_topic, &scene.topic("order")] {
+        scene.kafka.create_topic(topic, 1, &[]);
+    }
+    let mut walpost = Walpost::start(&scene.worker(), &[&orders, &view, &tolerant, &other])
+        .allowing_any_warning();
+    for n in 1..=3 {
+        insert(&mut scene, n, "order");
+    }
+
+    open(&browser, &mut walpost, "other");
+    search(&browser, &event_id(1));
+    browser.wait_text("#found", "change events, they have no event id", SOON);
+
+    open(&browser, &mut walpost, "tolerant");
+    browser.wait_text("#letters-part", "2 pending", SOON);
+    scene.sql("alter table copy drop constraint closed");
+    browser.click(&format!("[aria-label='Replay {}']", event_id(1)));
+    press(&browser, "Replay");
+    browser.wait_text("#activity", "may have overwritten newer state", SOON);
+    browser.wait_text("#letters-part", "1 pending", SOON);
+
+    // The discard outlasts its request, and then loses its connection.
+    let mut migration = scene.connect();
+    migration.batch_execute("begin; lock table inbox").unwrap();
+    press(&browser, "Discard");
+    press(&browser, "Discard");
+    browser.wait_text("#said", "still in progress", SOON);
+    browser.wait_text("#activity", "discard is in progress", SOON);
+    wait::until("the discard fails", SOON, || {
+        scene.sql(
+            "select pg_terminate_backend(pid) from pg_stat_activity
+             where datname = current_database() and wait_event_type = 'Lock'",
+        );
+        browser.text("#activity").contains("discard failed")
+    });
+    migration.batch_execute("rollback").unwrap();
+
+    // The padding of the key column is a part of the key.
+    open(&browser, &mut walpost, "order-view");
+    browser.wait_text("header .state", "failed", SOON);
+    search(&browser, "planted-key ");
+    let stopped = ["3 events", "stopped without applying it", "constraint"];
+    expect_text(&browser, "#found", &stopped);
+    assert!(!browser.text("#found").contains("no longer in the outbox"));
+    inspect(&browser, "search-stopped-sink");
+    scene.sql("alter table effect drop constraint closed");
+    press(&browser, "Restart");
+    press(&browser, "Restart");
+    browser.wait_text("#found .stages li:last-child .state", "applied", SOON);
+    browser.wait_text("#activity", "restart succeeded", SOON);
+    assert!(!walpost.get("/status").body.contains("planted-key"));
 }
 
 #[test]
@@ -287,6 +392,8 @@ fn a_missing_topic_is_named_and_the_connector_can_be_paused_and_restarted() {
         press(&browser, label);
         browser.wait_text("#said", &format!("{label} "), SOON);
         browser.wait_text("header .state", state, SOON);
+        let result = format!("{} succeeded", label.to_lowercase());
+        browser.wait_text("#activity", &result, SOON);
     };
     act("Pause", "paused");
     inspect(&browser, "paused");
@@ -330,7 +437,7 @@ fn a_search_runs_alone_ends_in_time_and_leaves_no_query_behind() {
             &["published", "sinks were not searched"][..],
         ),
         ("orders", "x".repeat(1025), &["1 to 1024 bytes"][..]),
-        ("lonely", event_id(1), &["no source of this worker"][..]),
+        ("lonely", event_id(1), &["no outbox connector"][..]),
         ("orders-check", event_id(1), &["has no events"][..]),
     ] {
         let answer = ask(name, &id).body;

@@ -2,8 +2,8 @@
 
 use super::ObservedConnector;
 use super::words::{bytes, duration};
-use crate::observability::Direction;
-use crate::worker::herder::State;
+use crate::observability::{ConnectorStatus, Direction};
+use crate::worker::herder::{Kind, State};
 use crate::worker::http::connect::encoded;
 
 /// A button of the web UI, with the REST request that it sends after the user has confirmed the
@@ -59,15 +59,32 @@ const RESTART_FAILED: &str = "The connector restarts from its stored offset. It 
                               unless the cause is fixed.";
 
 fn direction(seen: &ObservedConnector) -> Option<Direction> {
-    seen.figures.as_ref().ok().map(|figures| figures.direction)
+    match &seen.figures {
+        Ok(figures) => Some(figures.direction),
+        Err(_) => (seen.status.kind == Kind::Sink).then_some(Direction::Sink),
+    }
 }
 
 fn pause(seen: &ObservedConnector) -> String {
+    let extent = if seen.is_from_file {
+        "The pause is not stored. It ends when you resume the connector or restart the process, and \
+         other processes are not paused."
+    } else {
+        "The pause is stored. It lasts on all workers until you resume the connector, also if they restart."
+    };
+    format!("{} {extent}", pause_effect(seen))
+}
+
+fn pause_effect(seen: &ObservedConnector) -> String {
+    let is_standby = seen.figures.as_ref().is_ok_and(ConnectorStatus::is_standby);
+    if is_standby && seen.is_from_file {
+        return "This process is a standby, so the active process keeps publishing.".to_owned();
+    }
     match direction(seen) {
         Some(Direction::Sink) => {
             "The sink stops applying events; records stay in Kafka. Nothing is lost.".to_owned()
         }
-        Some(Direction::Reconciliation) => "Reconciliation stops until it is resumed.".to_owned(),
+        Some(Direction::Reconciliation) => "Reconciliation stops.".to_owned(),
         _ => {
             let source = seen.figures.as_ref().ok().map(|figures| &figures.source);
             let slot = source.and_then(|source| source.slot.as_ref());
@@ -82,7 +99,7 @@ fn pause(seen: &ObservedConnector) -> String {
             };
             format!(
                 "The connector stops publishing and keeps its slot, so no standby takes over. \
-                 Until it is resumed, Postgres retains all WAL{held}."
+                 During the pause, Postgres retains all WAL{held}."
             )
         }
     }
@@ -126,5 +143,22 @@ mod tests {
     fn a_paused_connector_can_be_resumed() {
         let paused = seen("orders", State::Paused, working(Direction::Source));
         assert_eq!(actions(&paused)[0].label, "Resume");
+    }
+
+    #[test]
+    fn a_pause_outlasts_the_process_only_in_cluster_mode() {
+        for direction in [
+            Direction::Source,
+            Direction::Sink,
+            Direction::Reconciliation,
+        ] {
+            let mut running = seen("orders", State::Running, working(direction));
+            for (is_from_file, text) in [(true, "restart the process"), (false, "pause is stored")]
+            {
+                running.is_from_file = is_from_file;
+                let effect = &actions(&running)[0].effect;
+                assert!(effect.contains(text), "{effect}");
+            }
+        }
     }
 }

@@ -19,7 +19,9 @@ use crate::common::diagnostic::{ConnectorFiles, Step};
 use crate::common::redact::redact;
 use crate::common::text::count;
 use crate::config::{Connector, Database, EffectiveConfig, Topics};
-use crate::observability::{ConnectorStatus, Direction, MarkedTable, SnapshotPhase, TableSnapshot};
+use crate::observability::{
+    ConnectorStatus, Direction, MarkedTable, RecentActivity, SnapshotPhase, TableSnapshot,
+};
 use crate::worker::herder::{Herder, Refusal};
 use crate::worker::http::access::MayWrite;
 use crate::worker::http::connect::{PathParams, encoded};
@@ -122,7 +124,7 @@ impl Snapshots {
     }
 }
 
-/// An entry in a connector's recent activity: an error, a recovery or a verification.
+/// An entry in a connector's recent activity: an error, a recovery, a verification or an action.
 struct Activity {
     ago: Phrase,
     title: String,
@@ -170,7 +172,10 @@ pub(super) async fn page(
             .map(count)
             .unwrap_or_default(),
         missing: figures.and_then(|figures| Missing::of(figures, files)),
-        activity: figures.map(activity).unwrap_or_default(),
+        activity: match figures {
+            Some(figures) => activity(&figures.recent),
+            None => activity(&herder.observability().actions().list(&row.name)),
+        },
         setup: setup(connector.as_ref(), &config, figures),
         topics: figures.map(topics).unwrap_or_default(),
         operations: figures.map(operations).unwrap_or_default(),
@@ -312,14 +317,14 @@ fn operations(figures: &ConnectorStatus) -> Pairs {
         .collect()
 }
 
-fn activity(figures: &ConnectorStatus) -> Vec<Activity> {
-    let entry = |one: &crate::observability::RecentActivity| Activity {
+fn activity(recent: &[RecentActivity]) -> Vec<Activity> {
+    let entry = |one: &RecentActivity| Activity {
         ago: Phrase::ago("", one.seconds_ago),
         title: sentence(&one.kind).trim_end_matches('.').to_owned(),
         detail: Some(one.text.clone()),
         runbook: one.runbook.clone(),
     };
-    figures.recent.iter().map(entry).collect()
+    recent.iter().map(entry).collect()
 }
 
 /// Groups a connector's effective configuration into collapsible sections. Properties inherited
