@@ -91,8 +91,10 @@ fn may_write(is_trusted: bool, parts: &Parts) -> Result<(), &'static str> {
     if !local && !is_trusted {
         return Err(
             "this listener is read-only because it is reachable from other hosts without \
-             authentication; to change connectors, set rest.users.file or rest.write=all in the \
-             worker file, or CONNECT_REST_USERS_FILE or CONNECT_REST_WRITE=all in a container",
+             authentication; to change connectors from its own host, use an additional loopback listener, as in \
+             listeners=http://:8083,http://127.0.0.1:8084; for other hosts, set \
+             rest.users.file, or rest.write=all on a trusted network (in a container: \
+             CONNECT_LISTENERS, CONNECT_REST_USERS_FILE, CONNECT_REST_WRITE=all)",
         );
     }
     let host = header(&parts.headers, header::HOST).map(str::to_ascii_lowercase);

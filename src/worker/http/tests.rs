@@ -361,7 +361,8 @@ fn other_hosts_change_connectors_only_when_the_worker_file_says_so() {
     let headers = "Host: connect:8083\r\n";
     let (code, message) = ask(&server, "PUT", "/connectors/x/pause", headers);
     assert_eq!(code, 403);
-    assert!(message.contains("rest.write"), "{message}");
+    let (safer, _) = message.split_once("rest.write=all").unwrap();
+    assert!(safer.contains(",http://127.0.0.1:8084"), "{message}");
     assert_eq!(ask(&server, "GET", "/connectors/", headers).0, 200);
     let server = start_with(|config| {
         everywhere(config);
