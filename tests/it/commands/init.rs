@@ -219,6 +219,22 @@ fn a_role_that_is_there_already_is_left_alone() {
     delivers(&mut scene, INSERT);
 }
 
+/// The migration's role keeps its privileges when the migration runs again, which a second role would not.
+#[test]
+fn the_role_of_a_migration_gets_a_password_and_survives_a_clean() {
+    let mut scene = fresh();
+    let migration = run(&["init", "--print-sql"]).expect(0).stdout;
+    scene.sql(&migration);
+    // As after a migration whose user may not grant that.
+    scene.sql("alter role walpost noreplication");
+    init(&scene, &["--install"]).expect(0);
+    let roles = "select count(*) from pg_roles where rolname ~ '^walpost'";
+    assert_eq!(scene.number(roles), Some(1));
+    scene.sql("drop schema public cascade; create schema public");
+    scene.sql(&migration);
+    delivers(&mut scene, INSERT);
+}
+
 /// What was written while nobody read arrives, too: the slot remembers.
 #[test]
 fn the_slot_and_publication_of_debezium_are_taken_over() {

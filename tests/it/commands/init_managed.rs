@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::init::{file, fresh, init, start};
+use super::init_for::prepare;
 use crate::support::command::run_files;
 use crate::support::{Kafka, Postgres, Scene};
 
@@ -41,6 +42,18 @@ fn on_neon_the_file_has_the_users_own_role() {
         assert!(written.contains("${env:PGPASSWORD}"), "{written}");
     }
     start(&scene).stop();
+
+    let with_own_role = scene
+        .connector()
+        .set("database.user", "walpost")
+        .set("database.password", "of-the-file");
+    prepare(&scene, &with_own_role, &[])
+        .expect(2)
+        .says(&["nothing was changed", "Neon's console"]);
+    let roles = "select count(*) from pg_roles where rolname = 'walpost'";
+    assert_eq!(scene.number(roles), Some(0));
+    scene.sql("create role walpost login replication password 'of-the-file'");
+    prepare(&scene, &with_own_role, &[]).expect(0);
 }
 
 #[test]

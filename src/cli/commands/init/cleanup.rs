@@ -9,7 +9,6 @@ use serde::Deserialize;
 
 use super::InitRequest;
 use super::dialogue::Dialogue;
-use super::outbox::Outbox;
 use super::polled::CREATED;
 use super::server::address;
 use crate::cli::commands::sql::{CLEANUP, RECIPE_CLEANUP};
@@ -18,8 +17,9 @@ use crate::common::error::Failure;
 use crate::common::shell::quoted;
 use crate::common::text::counted;
 use crate::config::Database;
-use crate::postgres::{Session, identifier, literal};
-use crate::source::{CLEANUP_AGE_DAYS, Catalog, CleanupParts, OutboxTable};
+use crate::postgres::{LockWait, Session, identifier, literal, qualified};
+use crate::source::catalog::TableName;
+use crate::source::{CLEANUP_AGE_DAYS, Catalog, CleanupParts};
 
 const HOURLY: &str = "0 * * * *";
 
@@ -88,10 +88,10 @@ struct Facts {
 }
 
 impl Facts {
-    async fn read(session: &Session, table: Option<&OutboxTable>) -> Result<Self, Failure> {
+    async fn read(session: &Session, table: Option<TableName>) -> Result<Self, Failure> {
         const ATTEMPT: &str = "look for cleanup routines";
         let (schema, name) = match table {
-            Some(table) => (literal(&table.schema), literal(&table.name)),
+            Some((schema, name)) => (literal(&schema), literal(&name)),
             None => (
                 "coalesce(current_schema(), 'public')".to_owned(),
                 literal("outbox"),
@@ -233,25 +233,41 @@ impl Cleanup {
     /// For `--cleanup`. Fails if a cleanup by age is not possible for this outbox.
     pub(super) async fn read(
         session: &Session,
-        outbox: &Outbox,
+        table: Option<TableName>,
+        is_polled: bool,
         admin: &Database,
         retention: Retention,
     ) -> Result<Self, Failure> {
-        if outbox.polled.is_some() {
+        if is_polled {
             return Err(rejected(
                 "would also delete the unsent rows of a polling relay's table",
             ));
         }
-        let facts = Facts::read(session, outbox.table.as_ref()).await?;
+        let facts = Facts::read(session, table).await?;
         let method = facts.method()?;
         Self::new(session, facts, method, admin, retention).await
+    }
+
+    /// The cleanup with the usual age, unless the table cannot have one.
+    pub(super) async fn proposed(
+        session: &Session,
+        table: Option<TableName>,
+        admin: &Database,
+    ) -> Result<Option<Self>, Failure> {
+        let facts = Facts::read(session, table).await?;
+        let Ok(method) = facts.method() else {
+            return Ok(None);
+        };
+        Self::new(session, facts, method, admin, Retention::PROPOSED)
+            .await
+            .map(Some)
     }
 
     /// Asks whether a table that no polling relay reads should get the cleanup that it lacks.
     pub(super) async fn offer(
         session: &Session,
         request: &InitRequest,
-        table: Option<&OutboxTable>,
+        table: Option<TableName>,
         admin: &Database,
         dialogue: &mut Dialogue,
     ) -> Result<Option<Self>, Failure> {
@@ -260,11 +276,9 @@ impl Cleanup {
         if !dialogue.asks() || is_scripted || request.sample {
             return Ok(None);
         }
-        let facts = Facts::read(session, table).await?;
-        let Ok(method) = facts.method() else {
+        let Some(cleanup) = Self::proposed(session, table, admin).await? else {
             return Ok(None);
         };
-        let cleanup = Self::new(session, facts, method, admin, Retention::PROPOSED).await?;
         if cleanup.is_installed || (cleanup.needs_installation() && !cleanup.facts.may_install) {
             return Ok(None);
         }
@@ -313,6 +327,36 @@ impl Cleanup {
     /// Whether `init` has to run `sql/cleanup.sql`.
     pub(super) fn needs_installation(&self) -> bool {
         self.method == Method::Kit && !self.is_installed
+    }
+
+    pub(super) fn is_installed(&self) -> bool {
+        self.is_installed
+    }
+
+    /// The statements that are still to be run, without the last semicolon.
+    pub(super) fn statements(&self) -> Option<String> {
+        if !self.needs_installation() {
+            return None;
+        }
+        let sql = installation(&self.facts.schema_sql);
+        Some(sql.trim_end().trim_end_matches(';').to_owned())
+    }
+
+    /// Runs [`Cleanup::statements`] for a table that exists.
+    pub(super) async fn install(
+        &self,
+        session: &Session,
+        dialogue: &Dialogue,
+    ) -> Result<(), Failure> {
+        let Some(sql) = self.statements() else {
+            return Ok(());
+        };
+        let table = qualified(&self.facts.schema, &self.facts.table);
+        LockWait::within_query_timeout(session)
+            .run(session, "install the cleanup routines", &sql, &[table])
+            .await?;
+        dialogue.tell("installed cleanup routines");
+        Ok(())
     }
 
     fn drops_partitions(&self) -> bool {
@@ -423,6 +467,12 @@ impl Cleanup {
             literal(&self.database)
         )
     }
+}
+
+/// `sql/cleanup.sql` for the outbox in the quoted `schema`. The file names no schema, so this changes the search path
+/// for the rest of the transaction.
+pub(super) fn installation(schema: &str) -> String {
+    format!("SET LOCAL search_path = {schema};\n{CLEANUP}")
 }
 
 /// `sql/recipe_cleanup.sql` for a table without a sent marker.

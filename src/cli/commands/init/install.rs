@@ -2,14 +2,12 @@
 
 use postgres_protocol::password::scram_sha_256;
 
-use super::cleanup::Cleanup;
+use super::cleanup::{self, Cleanup};
 use super::polled::Polled;
 use super::schemas::Schemas;
 use super::server::address;
 use super::survey::{PUBLICATION, Rights, Stream};
-use crate::cli::commands::sql::{
-    CLEANUP, INBOX, OUTBOX, PUBLICATION as PUBLICATION_SQL, ROLE as ROLE_SQL,
-};
+use crate::cli::commands::sql::{INBOX, OUTBOX, PUBLICATION as PUBLICATION_SQL, ROLE as ROLE_SQL};
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::Failure;
 use crate::common::shell::{join, program};
@@ -54,6 +52,8 @@ pub(super) struct Plan {
     role: Option<String>,
     /// The role only gets privileges.
     is_reused: bool,
+    /// See [`Rights::replication_grant`].
+    replication_grant: Option<String>,
     sample: bool,
     cleanup: bool,
     /// The statements that create the publication. There are none if [`PUBLICATION_SQL`] does.
@@ -90,6 +90,7 @@ impl Plan {
             publication: publication.then(|| stream.publication.clone()),
             role,
             is_reused: rights.is_reused,
+            replication_grant: rights.replication_grant.clone(),
             sample,
             cleanup: cleanup.is_some_and(Cleanup::needs_installation),
             statements: Vec::from_iter(
@@ -131,6 +132,7 @@ impl Plan {
                 .then(|| stream.publication.clone()),
             role: rights.can_create_role.then(|| rights.role.clone()),
             is_reused: rights.is_reused,
+            replication_grant: rights.replication_grant.clone(),
             sample: false,
             cleanup: false,
             statements,
@@ -287,6 +289,9 @@ impl Plan {
             }
             let text = text.replace("ON SCHEMA public", &schema);
             sql.push_str(&text.replace("ON outbox", &format!("ON {tables}")));
+            if let Some(grant) = &self.replication_grant {
+                sql.push_str(&format!("{grant};\n"));
+            }
             if let Some(privilege) = &self.marking {
                 sql.push_str(&format!("GRANT {privilege} ON {tables} TO {role};\n"));
             }
@@ -301,9 +306,8 @@ impl Plan {
             ));
         }
         if self.cleanup {
-            // The file names no schema. It comes last, so that this path affects no other file.
-            let schema = self.schemas.concat();
-            sql.push_str(&format!("SET LOCAL search_path = {schema};\n{CLEANUP}"));
+            // It comes last, so that its search path affects no other file.
+            sql.push_str(&cleanup::installation(&self.schemas.concat()));
         }
         sql
     }
@@ -421,6 +425,7 @@ mod tests {
             publication: Some("mine".to_owned()),
             role: Some("walpost_2".to_owned()),
             is_reused: false,
+            replication_grant: None,
             sample: false,
             cleanup: false,
             statements: Vec::new(),

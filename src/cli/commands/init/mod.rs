@@ -35,7 +35,7 @@ use self::install::Plan;
 pub(crate) use self::options::{AFTER_HELP, InitRequest};
 use self::outbox::Outbox;
 use self::server::Login;
-use self::survey::{Rights, Stream};
+use self::survey::{ROLE_ON_NEON, Rights, Stream};
 use self::trial::{Probe, probe_kafka, report_missing_publication, try_out};
 use crate::common::diagnostic::{ConnectorFiles, Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
@@ -100,9 +100,14 @@ async fn init_outbox(
     }
     let database = &login.database.dbname;
     let outbox = outbox::find(&session, request, database, dialogue).await?;
+    let table_name = outbox
+        .table
+        .as_ref()
+        .map(|table| (table.schema.clone(), table.name.clone()));
     let mut cleanup = match request.cleanup {
         Some(retention) => {
-            Some(Cleanup::read(&session, &outbox, &login.database, retention).await?)
+            let (table, is_polled) = (table_name.clone(), outbox.polled.is_some());
+            Some(Cleanup::read(&session, table, is_polled, &login.database, retention).await?)
         }
         None => None,
     };
@@ -159,7 +164,7 @@ async fn init_outbox(
     }
     if cleanup.is_none() && polled.is_none() {
         let admin = &login.database;
-        cleanup = Cleanup::offer(&session, request, table.as_ref(), admin, dialogue).await?;
+        cleanup = Cleanup::offer(&session, request, table_name, admin, dialogue).await?;
     }
     let mut rights = survey::rights(&session, table.as_ref(), &stream).await?;
     let login = role::choose(
@@ -389,10 +394,7 @@ fn warn_of_own_credentials(login: &Login, rights: &Rights, role_sql: &[&str], di
         login.database.user
     ));
     dialogue.warn(if rights.is_neon {
-        warning.detail(
-            "Neon accepts a password only in plain text, which init does not send. Create a role with Neon's \
-             console, CLI or API, and then change database.user and database.password.",
-        )
+        warning.detail(ROLE_ON_NEON)
     } else if role_sql.is_empty() {
         warning.detail(
             "For least privilege, repeat this command with --print-sql, and have an administrator who can grant \

@@ -44,7 +44,7 @@ pub(crate) struct InitRequest {
     /// the file does.
     #[arg(long = "for", value_name = "FILE", help_heading = "Existing file")]
     #[arg(conflicts_with_all = [
-        "output", "force", "sample", "bootstrap_servers", "tables", "change_events", "schemas", "slot", "cleanup",
+        "output", "force", "sample", "bootstrap_servers", "tables", "change_events", "schemas", "slot",
         "RelayOptions",
     ])]
     pub(super) for_file: Option<PathBuf>,

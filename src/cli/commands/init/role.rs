@@ -1,7 +1,8 @@
 //! Reuses the role of an earlier run. Only a login with its stored password proves that a role is `init`'s.
 //!
 //! The password must be in a connector's `.secret` file in the output's directory. Otherwise `init` creates
-//! `walpost_2`, or resets the password if the user chooses that at a terminal.
+//! `walpost_2`, or resets the password if the user chooses that at a terminal. A role without a password, as
+//! `role.sql` leaves it, gets one without a question.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use super::dialogue::Dialogue;
 use super::files::{Place, hostname_and_port};
 use super::install::ROLE;
 use super::server::Login;
-use super::survey::Rights;
+use super::survey::{Rights, replication_grant};
 use crate::common::error::Failure;
 use crate::common::file;
 use crate::config::Secret;
@@ -38,6 +39,7 @@ pub(super) async fn choose(
     }
     if rights.can_create_role && may_reset_password(session, table, &rights.role, dialogue).await? {
         ROLE.clone_into(&mut rights.role);
+        rights.replication_grant = replication_grant(session, ROLE, true).await?;
     }
     Ok(admin)
 }
@@ -142,8 +144,16 @@ async fn can_read(
     role_is(session, role, &condition).await
 }
 
-/// Asks whether [`ROLE`] gets a new password, if it seems to be left from an earlier run and has no session.
-/// A stopped connector may still need the old password, so `--yes` does not agree to that.
+/// Whether [`ROLE`] is known to have no password. Usually only a superuser can tell.
+async fn lacks_password(session: &Session) -> Result<bool, Failure> {
+    const IS_VISIBLE: &str = "has_table_privilege('pg_catalog.pg_authid', 'SELECT')";
+    const IS_NULL: &str =
+        "(SELECT a.rolpassword IS NULL FROM pg_catalog.pg_authid a WHERE a.oid = r.oid)";
+    Ok(role_is(session, ROLE, IS_VISIBLE).await? && role_is(session, ROLE, IS_NULL).await?)
+}
+
+/// Whether [`ROLE`] gets a new password, if it can read the outbox and has no session. A stopped connector may still
+/// need an existing password, so this asks before it replaces one, and `--yes` does not agree to that.
 async fn may_reset_password(
     session: &Session,
     table: Option<&OutboxTable>,
@@ -155,6 +165,11 @@ async fn may_reset_password(
     if !can_read(session, ROLE, table).await? {
         return Ok(false);
     }
+    let is_idle = role_is(session, ROLE, IS_IDLE).await?;
+    if is_idle && lacks_password(session).await? {
+        dialogue.tell(format!("found role {ROLE}, which has no password yet"));
+        return Ok(true);
+    }
     dialogue.tell(format!(
         "role {ROLE} is not reused: no connector file in the output's directory has its password"
     ));
@@ -162,6 +177,11 @@ async fn may_reset_password(
         format!("create role {new_role}"),
         format!("reset the password of {ROLE}; connectors that have the old one will fail"),
     ];
-    Ok(role_is(session, ROLE, IS_IDLE).await?
-        && dialogue.choose("Which role", &options)? == Some(1))
+    if is_idle && dialogue.choose("Which role", &options)? == Some(1) {
+        return Ok(true);
+    }
+    dialogue.tell(format!(
+        "If a migration grants privileges to role {ROLE}, as role.sql does, let it grant them to {new_role} too."
+    ));
+    Ok(false)
 }

@@ -13,6 +13,10 @@ use crate::source::{OutboxTable, Server};
 /// The default of `publication.name`.
 pub(super) const PUBLICATION: &str = "dbz_publication";
 
+/// Why `init` creates no role on Neon, and what to do instead.
+pub(super) const ROLE_ON_NEON: &str = "Neon accepts a password only in plain text, which init does not send. Create a \
+    role with Neon's console, CLI or API, and then change database.user and database.password.";
+
 /// What the role that `init` logs in as may do.
 #[derive(Debug, Clone)]
 pub(super) struct Rights {
@@ -29,6 +33,8 @@ pub(super) struct Rights {
     pub(super) is_reused: bool,
     /// That role is reused, and can already read the outbox.
     pub(super) can_read: bool,
+    /// That role exists and gets a new password. `role.sql` lets only a new role replicate, so this statement does.
+    pub(super) replication_grant: Option<String>,
     /// Where new tables go.
     pub(super) schema: String,
 }
@@ -82,6 +88,7 @@ pub(super) async fn rights(
         role,
         is_reused: false,
         can_read: false,
+        replication_grant: None,
         schema: row.get(2).unwrap_or_default().to_owned(),
     })
 }

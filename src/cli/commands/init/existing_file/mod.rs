@@ -7,6 +7,7 @@ mod access;
 mod loading;
 mod marking;
 mod other_readers;
+mod outboxes;
 mod privileges;
 mod replacement;
 mod running;
@@ -18,6 +19,7 @@ use self::access::Access;
 use self::loading::ExistingFile;
 use self::privileges::Privileges;
 pub(super) use self::replacement::{NewFile, check_new_file};
+use super::cleanup::Cleanup;
 use super::dialogue::Dialogue;
 use super::server::address;
 use super::trial::try_out_config;
@@ -136,11 +138,13 @@ impl<'a> Preparation<'a> {
         });
         let plan = plan.await.map_err(unchanged)?;
         self.verify_plan(&plan, unread_offset, dialogue)
+            .await
             .map_err(unchanged)?;
         let verified = verify_nothing_is_exposed(&self.admin.session, plan.connector(), &earlier);
         Box::pin(verified).await.map_err(unchanged)?;
         let privileges = Privileges::read(&self.admin.session, &self.file.source, &plan.published);
         let privileges = privileges.await.map_err(unchanged)?;
+        let cleanups = outboxes::read_cleanups(self, &plan).await?;
         let obstacle = Box::pin(running::obstacle(self, &plan, &privileges)).await;
         if let Some(obstacle) = obstacle.map_err(unchanged)? {
             if !self.request.print_sql {
@@ -156,7 +160,12 @@ impl<'a> Preparation<'a> {
             if self.request.start_over {
                 start_over::warn_for_script(self, &plan, dialogue).await?;
             }
-            answer(&self.script(&plan, &privileges, dialogue))?;
+            answer(&self.script(&plan, &privileges, &cleanups, dialogue))?;
+            outboxes::note_missing_cleanups(self, &plan, dialogue).await?;
+            for cleanup in &cleanups {
+                // Standard output is the script.
+                dialogue.write(&cleanup.schedule());
+            }
             return Ok(report_problems(&plan.problems, dialogue));
         }
         if self.request.start_over {
@@ -166,20 +175,29 @@ impl<'a> Preparation<'a> {
         let mut problems = privileges.grant(&self.admin.session, dialogue).await?;
         problems.extend(self.publish(&plan, dialogue).await?);
         problems.extend_from_slice(&plan.problems);
+        outboxes::note_missing_cleanups(self, &plan, dialogue).await?;
         if !problems.is_empty() {
             return Ok(report_problems(&problems, dialogue));
         }
+        for cleanup in &cleanups {
+            cleanup.install(&self.admin.session, dialogue).await?;
+        }
         let code = self.try_out(dialogue).await;
         if code == 0 {
-            let has_changed =
-                self.request.start_over || !plan.statements.is_empty() || !privileges.is_empty();
+            let has_changed = self.request.start_over
+                || !plan.statements.is_empty()
+                || !privileges.is_empty()
+                || cleanups.iter().any(Cleanup::needs_installation);
             answer(&self.result(&plan, has_changed))?;
+        }
+        for cleanup in &cleanups {
+            answer(&cleanup.schedule())?;
         }
         Ok(code)
     }
 
     /// Refuses a plan that would lose events or could publish hidden values.
-    fn verify_plan(
+    async fn verify_plan(
         &self,
         plan: &PublicationPlan<'_>,
         unread_offset: Option<Failure>,
@@ -202,7 +220,8 @@ impl<'a> Preparation<'a> {
                 source.database.dbname,
                 self.path.display()
             ))
-            .detail("Solve the problems above, and repeat this command."));
+            .detail("Solve the problems above, and repeat this command.")
+            .steps(outboxes::creation_step(self).await?));
         }
         // An outbox that has lost its row filter stops the connector at once, so it needs no refusal here.
         let adds_changes = source.change_events.is_some() && !plan.added.is_empty();
@@ -251,6 +270,7 @@ impl<'a> Preparation<'a> {
         &self,
         plan: &PublicationPlan<'_>,
         privileges: &Privileges,
+        cleanups: &[Cleanup],
         dialogue: &Dialogue,
     ) -> String {
         let mut statements = Vec::new();
@@ -259,6 +279,8 @@ impl<'a> Preparation<'a> {
         }
         let mut changes = privileges.printed_statements(dialogue);
         changes.extend_from_slice(&plan.statements);
+        // They come last, because each changes the search path.
+        changes.extend(cleanups.iter().filter_map(Cleanup::statements));
         if !changes.is_empty() {
             // A table must not be published before its replica identity is set.
             statements.extend(["BEGIN", "SET LOCAL lock_timeout = '500ms'"].map(str::to_owned));

@@ -7,13 +7,14 @@ use serde::Deserialize;
 
 use super::marking::Marking;
 use crate::cli::commands::init::dialogue::Dialogue;
-use crate::cli::commands::init::survey::replication_grant;
+use crate::cli::commands::init::survey::{ROLE_ON_NEON, replication_grant};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::config::{Secret, SourceConnector};
 use crate::postgres::{
     LockWait, Session, identifier, is_refusal, literal, lock_against_migrations,
 };
+use crate::source::Server;
 use crate::source::catalog::{Catalog, Table, oid_array};
 
 const READ: &str = "read the privileges of the connector's role";
@@ -59,6 +60,13 @@ impl Privileges {
         let role = identifier(&database.user);
         let existing = Role::read(session, &database.user, tables).await?;
         let role_exists = existing.is_some();
+        if !role_exists && Server::new(session).is_neon().await {
+            return Err(
+                Failure::config(format!("role {} does not exist", database.user))
+                    .detail(ROLE_ON_NEON)
+                    .detail("Then repeat this command."),
+            );
+        }
         let found = existing.unwrap_or_else(|| Role::new(tables));
         let mut grants = Vec::new();
         if !found.can_replicate {
