@@ -12,6 +12,7 @@ mod catalog_change;
 pub(crate) mod check;
 mod commit;
 mod context;
+mod database_reset;
 mod incremental;
 mod key_refusals;
 mod new_topic;

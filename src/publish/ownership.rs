@@ -2,6 +2,7 @@
 
 use tracing::info;
 
+use super::database_reset::DatabaseReset;
 use super::incremental::{stored_listing, upgrade_listing};
 use super::tasks::publication::TableLog;
 use crate::common::error::{Class, Failure};
@@ -91,11 +92,9 @@ pub(crate) async fn recall_tables(
     connector: &SourceConnector,
     end: ReadEnd,
 ) -> Result<(SourceConnector, LastListing), Failure> {
-    let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
+    let Some(mut store) = load_store(worker, connector, end).await? else {
         return Ok((connector.clone(), LastListing::of_first_start()));
     };
-    store.read_to(end);
-    store.load().await?;
     let server = Server::new(session).identify(&connector.database).await?;
     let slot = ReplicationSlot::of(session, connector).state().await?;
     let here = location(connector, slot.as_ref(), &server);
@@ -106,6 +105,19 @@ pub(crate) async fn recall_tables(
     let (found, _) = Inventory::read(session, connector, &ownership.all()).await?;
     let following = follow_outboxes(connector, route_table, found.renamed);
     Ok((following, stored_listing(&store)))
+}
+
+async fn load_store(
+    worker: &Worker,
+    connector: &SourceConnector,
+    end: ReadEnd,
+) -> Result<Option<OffsetStore>, Failure> {
+    let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
+        return Ok(None);
+    };
+    store.read_to(end);
+    store.load().await?;
+    Ok(Some(store))
 }
 
 /// Runs the preflight check. If it finds problems, repeats it with the current names of renamed
@@ -144,7 +156,7 @@ pub(super) async fn preflight(
                 return Err(vec![failure]);
             }
             // The findings stand, so that an outage hides no mistake of a new connector.
-            Err(_) => break,
+            Err(_) => return found,
         };
         if !following.tables.renamed.is_empty()
             || earlier.has_restrictions()
@@ -152,6 +164,14 @@ pub(super) async fn preflight(
         {
             found = Preflight::for_run(session, &following, route_table, &earlier).await;
         }
+    }
+    if let Err(failures) = &found
+        && let Some(reset) = DatabaseReset::find(session, worker, connector).await
+        && let Some(problem) = reset.explain(failures)
+        && let Ok(Some(store)) = load_store(worker, connector, ReadEnd::HighWatermark).await
+        && store.loaded().is_some()
+    {
+        return Err(vec![problem]);
     }
     found
 }

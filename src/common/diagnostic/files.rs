@@ -33,6 +33,13 @@ impl ConnectorFiles {
 
     /// The arguments that apply the subcommand in `words` to this connector.
     pub(super) fn arguments(&self, words: &[&str]) -> String {
+        // Here the file is the value of an option.
+        if let [command @ .., "--for"] = words {
+            let mut arguments = vec![shell::join(command)];
+            arguments.extend(self.worker.iter().map(|file| shell::option("-w", file)));
+            arguments.push(shell::option("--for", &self.connector));
+            return arguments.join(" ");
+        }
         // These commands take no connector's name, and cover all connectors of a cluster.
         let covers_cluster = matches!(words, ["check" | "run" | "validate", ..]);
         if !(self.is_clustered && covers_cluster) {

@@ -5,6 +5,7 @@ pub(crate) mod repetition;
 
 use std::sync::Arc;
 
+use super::database_reset::DatabaseReset;
 use super::key_refusals::JudgedTables;
 use super::ownership;
 use super::partitioning::verify_partitioner;
@@ -111,6 +112,20 @@ pub(crate) async fn check_startup(
                 );
             }
             connector = follow_outboxes(&connector, route_table, found.renamed);
+        }
+        if facts.stored.is_some()
+            && let Some(reset) = DatabaseReset::find(&session, worker, &connector).await
+            && let Err(failures) = Box::pin(Preflight::for_run(
+                &session,
+                &connector,
+                route_table,
+                &earlier,
+            ))
+            .await
+            && let Some(problem) = reset.explain(&failures)
+        {
+            checks.add(Subject::Startup, Outcome::Failed(problem));
+            return None;
         }
         Box::pin(check_unseen_columns(&session, &connector, facts, checks)).await;
     }

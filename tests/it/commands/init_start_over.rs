@@ -2,10 +2,11 @@
 
 use std::thread;
 
-use super::init::{PASSWORD, url};
+use super::init::{self, PASSWORD, url};
 use super::init_for::{MODE, arguments, members, prepare, prepare_at, without_kafka};
 use crate::changes;
-use crate::support::command::run_with;
+use crate::support::advice::paste;
+use crate::support::command::{Finished, run_with};
 use crate::support::kafka::Options;
 use crate::support::pause::Pauses;
 use crate::support::postgres::USER;
@@ -249,4 +250,118 @@ fn before_the_question_it_names_the_store_and_the_tables_that_it_adds() {
         !finished.text().contains("reset the offset"),
         "{finished:?}"
     );
+}
+
+/// Pastes the printed command that contains `text`, and agrees to its question.
+#[track_caller]
+fn paste_step(finished: &Finished, text: &str) -> Finished {
+    let output = finished.text();
+    let line = output.lines().find(|line| line.contains(text));
+    let line = line.unwrap_or_else(|| panic!("no step with {text:?} in {output}"));
+    let line = line.replace("--start-over", "--start-over --yes");
+    paste(&format!("export {}={}; {line}", PASSWORD.0, PASSWORD.1), 0)
+}
+
+/// Writes the scene's offsets topic into the file of `init`, because a pasted command has no variable for it.
+fn file_with_own_offsets(scene: &Scene) -> String {
+    let path = init::file(scene);
+    let offsets = format!(
+        r#""offset.storage.topic": "{}", "offset.storage.partitions": "1", "slot.name""#,
+        scene.offset_topic()
+    );
+    let written = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, written.replace(r#""slot.name""#, &offsets)).unwrap();
+    path.display().to_string()
+}
+
+#[track_caller]
+fn expect_reset(command: &str, file: &str) -> Finished {
+    let listeners = ("CONNECT_LISTENERS", "http://127.0.0.1:0");
+    let finished = run_with(&[command, file], &[listeners])
+        .expect(2)
+        .says(&["seems to have been reset", " init --for "]);
+    let text = finished.text();
+    assert!(
+        !text.contains("Problem 1") && !text.contains("GRANT"),
+        "{text}"
+    );
+    finished
+}
+
+#[test]
+fn after_a_reset_one_problem_leads_to_the_outbox_its_cleanup_and_its_events() {
+    let mut scene = init::fresh();
+    let name = scene.name.clone();
+    init::init(&scene, &["--install"]).expect(0);
+    let path = file_with_own_offsets(&scene);
+    let insert = |key: &str| {
+        format!(
+            "insert into outbox (aggregatetype, aggregateid, type, payload) values ('{name}', '{key}', 'T', '1')"
+        )
+    };
+    let mut walpost = init::start(&scene);
+    scene.sql(&insert("old"));
+    let mut tail = scene.follow(&[&format!("outbox.event.{name}")]);
+    tail.at_least(1);
+    walpost.stop();
+
+    scene.reconnect_to("postgres");
+    wait::until("the slot is released", wait::SOON, || {
+        scene.number("select count(*) from pg_replication_slots where active") == Some(0)
+    });
+    scene.sql(&format!("drop database {name} with (force)"));
+    scene.postgres.create_database(&name);
+    scene.reconnect();
+    let without_outbox = paste_step(&expect_reset("check", &path), " init --for ").expect(2);
+    paste_step(&without_outbox, " sql outbox ").expect(0);
+    scene.sql(&insert("seed"));
+
+    expect_reset("run", &path);
+    let restored = paste_step(&expect_reset("check", &path), " init --for ");
+    let restored = restored.expect(3).says(&["found no cleanup"]);
+    paste_step(&restored, " --start-over").expect(0);
+    paste_step(&restored, " --cleanup 7d")
+        .expect(0)
+        .says(&["installed cleanup routines", "0 * * * *"]);
+    scene.sql("call outbox_delete_older_than('7 days')");
+    let mut walpost = init::start(&scene);
+    assert_eq!(tail.exactly(2)[1].key_text(), "seed");
+    walpost.stop();
+}
+
+#[test]
+fn dropped_tables_are_one_problem_too() {
+    const TABLES: &str = "create table a (id int primary key); create table b (id int primary key)";
+    let mut scene = init::fresh();
+    scene.sql(TABLES);
+    let options = [
+        "--install",
+        "--change-events",
+        "--table",
+        "a",
+        "--table",
+        "b",
+    ];
+    init::init(&scene, &options).expect(0);
+    let path = file_with_own_offsets(&scene);
+    let mut walpost = init::start(&scene);
+    scene.sql("insert into a values (1)");
+    let topic = format!("{}.changes.public.a", scene.name);
+    let mut tail = scene.follow(&[&topic]);
+    tail.at_least(1);
+    walpost.stop();
+
+    scene.sql(&format!(
+        "drop schema public cascade; create schema public; {TABLES}"
+    ));
+    expect_reset("run", &path);
+    paste_step(&expect_reset("check", &path), " init --for ").expect(0);
+    let mut walpost = init::start(&scene).allowing_any_warning();
+    scene.sql("insert into a values (2)");
+    wait::until("the new row has arrived", wait::SOON, || {
+        tail.so_far()
+            .iter()
+            .any(|record| record.key_text().contains('2'))
+    });
+    walpost.stop();
 }
