@@ -23,7 +23,7 @@ export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 INSTALL = @tests/services/install.sh
 # What the tiers of tests/tiers.txt need beside one Postgres and one Kafka.
 FOR_EXTENDED = applications aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus watermill wagtail browser patroni pg_upgrade postgis pgvector 14 17 18 19
-FOR_TESTS = $(FOR_EXTENDED) previous_debezium debian drivers maintenance collector clickhouse image helm kafka-3.4.1 13
+FOR_TESTS = $(FOR_EXTENDED) previous_debezium debian drivers spring maintenance collector clickhouse image helm kafka-3.4.1 13
 
 # The producer, security, poison and exactly-once tests, which `make test-batching` and `make test-librdkafka` repeat.
 TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \

@@ -23,6 +23,7 @@
 #       prometheus           Prometheus and promtool
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
 #       applications         the drivers and ORMs of the manual's sample services; needs Go and Python
+#       spring               Spring Boot with Hibernate, Flyway and Spring Kafka; needs JDK 25
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
 #       watermill            an application with Watermill's outbox, relay, forwarder and consumer; needs Go
 #       wagtail              a Django application with a long history of migrations; needs Python
@@ -57,6 +58,7 @@ lychee_version=0.23.0
 mdbook_version=0.5.2
 pgx_version=5.13.0
 prometheus_operator_version=0.93.0
+spring_boot_version=4.2.0
 zig_version=0.17.1
 zigbuild_version=0.24.1
 declare -A postgres_versions=([13]=13.22.0 [14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0 [19]=19.0.0)
@@ -177,18 +179,22 @@ fetch() {
     touch "$folder/complete"
 }
 
-# jars FOLDER ARTIFACT...
+# jars FOLDER ARTIFACT...: an artifact without a version gets it from the POM that $parent_pom names.
 jars() {
     local folder=$1
     shift
     have mvn || apt_install maven
     {
         echo '<project><modelVersion>4.0.0</modelVersion>'
-        echo '<groupId>walpost</groupId><artifactId>jars</artifactId><version>1</version><dependencies>'
         local artifact group id version
+        if [ -n "${parent_pom:-}" ]; then
+            IFS=: read -r group id version <<<"$parent_pom"
+            echo "<parent><groupId>$group</groupId><artifactId>$id</artifactId><version>$version</version><relativePath/></parent>"
+        fi
+        echo '<groupId>walpost</groupId><artifactId>jars</artifactId><version>1</version><dependencies>'
         for artifact in "$@"; do
             IFS=: read -r group id version <<<"$artifact"
-            echo "<dependency><groupId>$group</groupId><artifactId>$id</artifactId><version>$version</version></dependency>"
+            echo "<dependency><groupId>$group</groupId><artifactId>$id</artifactId>${version:+<version>$version</version>}</dependency>"
         done
         echo '</dependencies></project>'
     } >"$folder/pom.xml"
@@ -443,6 +449,16 @@ applications() {
     driver pgx go "github.com/jackc/pgx/v5@v$pgx_version"
 }
 
+# For the Java samples of docs/orms.md.
+spring() {
+    local boot=org.springframework.boot
+    jdk
+    [ "$(java_major java)" -ge 25 ] || die "the samples for Spring Boot need JDK 25 or later on PATH"
+    parent_pom=$boot:spring-boot-dependencies:$spring_boot_version \
+        fetch "Spring Boot $spring_boot_version" "$cache/spring-boot-$spring_boot_version" \
+        "$boot":spring-boot-starter-{data-jpa,flyway,jackson,kafka} org.flywaydb:flyway-database-postgresql org.postgresql:postgresql
+}
+
 drivers_for_pytest() { drivers_for_python "$@"; }
 
 drivers_for_orms() { drivers_for_python "$@"; }
@@ -600,9 +616,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         previous_debezium | old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
-        book | pngquant | registry | watermill | wagtail | clickhouse | torture_kafka | applications) "$part" ;;
+        book | pngquant | registry | watermill | wagtail | clickhouse | torture_kafka | applications | spring) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, spring, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, kafka-VERSION, and versions of Postgres" ;;
     esac
 done

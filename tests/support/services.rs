@@ -57,6 +57,11 @@ pub(crate) fn mirror_maker() -> PathBuf {
     installed(&format!("mirror-maker-{}", super::kafka::VERSION))
 }
 
+/// The directory with the jars of Spring Boot, Hibernate, Flyway and Spring Kafka.
+pub(crate) fn spring_boot() -> PathBuf {
+    installed("spring-boot-4.2.0")
+}
+
 /// The directory with the libraries of a language or tool.
 pub(crate) fn drivers(name: &str) -> PathBuf {
     installed(&format!("drivers/{name}"))

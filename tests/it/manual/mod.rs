@@ -15,6 +15,7 @@ mod recipes;
 pub(crate) mod references;
 pub(crate) mod samples;
 mod screenshots;
+mod spring;
 mod statements;
 mod vocabulary;
 mod web_ui;
