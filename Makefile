@@ -29,6 +29,10 @@ FOR_TESTS = $(FOR_EXTENDED) previous_debezium debian drivers spring maintenance 
 TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \
     $(addprefix --skip ,::postgres_ credentials::kube::)
 
+# The unit and integration tests that depend on the version of OpenSSL, which `make test-tls` repeats.
+TLS_UNIT_TESTS = tls keystore:: http_client:: source::tests::access:: link::scram::
+TLS_TESTS = tls:: avro::trust:: credentials::oauth:: credentials::stores::
+
 # `make dev`, demo, tests and torture share one build; PROFILE=release optimises it.
 PROFILE ?= dev
 # Development builds link the system's OpenSSL 3 if there is one; `make test FEATURES=` compiles the
@@ -41,7 +45,7 @@ export TESTS ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-times torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check check-targets sbom release services services-ci clean
+.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-tls test-times torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check check-targets sbom release services services-ci clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -132,6 +136,12 @@ test-batching: ## the producer, security, poison and exactly-once tests on the b
 test-librdkafka: ## the same tests on librdkafka, also with exactly-once delivery
 	$(INSTALL) $(FOR_TESTS)
 	@WALPOST_TEST_TRANSPORT=librdkafka $(TEST) --test it -- $(TRANSPORT_TESTS)
+
+test-tls: FEATURES =
+test-tls: ## the TLS tests with the default features, and thus with the OpenSSL that a release contains
+	$(INSTALL)
+	@$(TEST) --lib -- $(TLS_UNIT_TESTS)
+	@$(TEST) --test it -- $(TLS_TESTS)
 
 torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, routine, changes, exposures, loads, settings, operator or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer $(WALPOST_TEST_KAFKA:%=kafka-%)

@@ -50,6 +50,13 @@ jobs:
     with:
       command: .ci/run
 
+  # .ci/run links the system's OpenSSL, whose rules differ from those of the bundled version.
+  tls:
+    needs: names
+    uses: ./.github/workflows/ci.yml
+    with:
+      command: make test-tls
+
   compose:
     needs: names
     uses: ./.github/workflows/compose.yml
@@ -144,7 +151,7 @@ jobs:
   # The only job that may write. The event decides, because a manual run can start from a tag too.
   publish:
     if: github.event_name == 'push'
-    needs: [names, ci, compose, files, chart, images]
+    needs: [names, ci, tls, compose, files, chart, images]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -56,7 +56,7 @@ impl ClientCredentials {
 
     /// `config` with the current content of the stores. Decrypted keys stay in memory.
     pub(super) fn with_stores(&self, config: &ClientConfig) -> Result<ClientConfig, Failure> {
-        foreign::allow_partial_chains()?;
+        foreign::verify_as_java()?;
         let mut config = config.clone();
         for (stores, name) in [
             (&self.broker_stores, "ssl.ca"),

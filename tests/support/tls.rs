@@ -86,6 +86,8 @@ super::random::name("intermediate")
             identity.key.with_extension("csr").display(),
             identity.certificate.display()
         ));
+        let leaf = std::fs::read_to_string(&identity.certificate).unwrap();
+        std::fs::write(&identity.certificate, leaf + &self.chain).unwrap();
         identity
     }
 

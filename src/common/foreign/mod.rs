@@ -5,10 +5,10 @@ mod client_certificate;
 mod codecs;
 mod headers;
 mod leader_epoch;
-mod partial_chains;
 mod produce;
 mod signature_digest;
 mod topics;
+mod verification;
 
 use std::ffi::{CStr, CString, c_void};
 use std::io::{self, Write as _};
@@ -34,10 +34,10 @@ pub(crate) use client_certificate::withhold_unaccepted_certificate;
 pub(crate) use codecs::{lz4_size, snappy_size};
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
-pub(crate) use partial_chains::allow_partial_chains;
 pub(crate) use produce::{RawHeader, RawRecord, TopicHandle};
 pub(crate) use signature_digest::signature_digest;
 pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_acls};
+pub(crate) use verification::{has_dns_name, verify_as_java};
 
 /// Returns the calling thread's free memory to the system. The allocator would keep it until this thread
 /// is busy again, while other threads take more.

@@ -3,6 +3,7 @@
 //! All connections use OpenSSL, because a web PKI verifier rejects certificates that libpq and Java
 //! accept.
 
+mod host_name;
 mod roots;
 
 use std::io;
@@ -20,6 +21,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_openssl::SslStream;
 
+pub(crate) use host_name::is_for_host;
 pub(crate) use roots::{distribution_roots, extended_roots, system_roots};
 
 use crate::common::error::Failure;
@@ -27,7 +29,7 @@ use crate::common::keystore::Identity;
 
 /// A context for TLS 1.2 or later that trusts nothing yet.
 pub(crate) fn context(method: SslMethod) -> Result<SslContextBuilder, Failure> {
-    crate::common::foreign::allow_partial_chains()?;
+    crate::common::foreign::verify_as_java()?;
     let mut builder = SslContext::builder(method).map_err(setup)?;
     builder
         .set_min_proto_version(Some(SslVersion::TLS1_2))

@@ -49,16 +49,14 @@ impl Connector {
         })
     }
 
-    /// Names match as in Java: the common name counts only for a host name, and only if the
-    /// certificate has no alternative DNS name.
     pub(super) async fn connect(
         &self,
         host: &str,
         tcp: TcpStream,
     ) -> Result<TlsStream<TcpStream>, BoxError> {
         let host = host.strip_suffix('.').unwrap_or(host);
-        // OpenSSL skips the check for an empty name, and reads a leading dot as any subdomain.
-        if host.is_empty() || host.starts_with('.') {
+        // OpenSSL skips the check for an empty name.
+        if host.is_empty() {
             return Err("invalid host name".into());
         }
         let mut ssl = tls::session(&self.context, host)?;

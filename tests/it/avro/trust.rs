@@ -31,6 +31,8 @@ fn registry_certificates_are_judged_as_by_java() {
     let common_name = sign(&root, "localhost", "127.0.0.2");
     let expired = root.sign_again(sign(&root, "localhost", "localhost"), "-days -1");
     let address_as_name = root.sign_again(sign(&root, "127.0.0.1", "localhost"), "-days 2");
+    let [most_specific, less_specific] = ["other/CN=localhost", "localhost/CN=other"]
+        .map(|names| root.sign_again(sign(&root, names, "other"), "-days 2"));
     let connector = |identity: &Identity, host: &str| {
         let port = gateway::start(Some(identity.acceptor().build()), |_| None);
         let url = format!("https://{host}:{port}{CONFLUENT_API}");
@@ -55,6 +57,8 @@ fn registry_certificates_are_judged_as_by_java() {
         ),
         (&common_name, name, &ca, None),
         (&sign(&root, name, "other"), name, &ca, Some("mismatch")),
+        (&most_specific, name, &ca, None),
+        (&less_specific, name, &ca, Some("mismatch")),
         (&address_as_name, address, &ca, Some("mismatch")),
         (&expired, name, &ca, Some("expired")),
         (&issued, name, &issuer.certificate(), None),

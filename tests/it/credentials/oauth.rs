@@ -9,20 +9,24 @@ use openssl::ssl::{SslAcceptor, SslFiletype, SslMethod};
 use crate::support::tls::{Authority, Identity};
 use crate::support::{Scene, Transport, Walpost, Worker, cleanup, wait};
 
-/// The first request that walpost sends to an HTTPS endpoint with this certificate.
-fn token_request(scene: &Scene, server: &Identity, worker: Worker) -> String {
+/// The first request that walpost sends to an HTTPS endpoint with this certificate. It is empty if walpost closes
+/// the connection after the handshake.
+fn token_request(scene: &Scene, server: &Identity, host: &str, worker: Worker) -> String {
     let mut tls = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls()).unwrap();
     tls.set_private_key_file(&server.key, SslFiletype::PEM)
         .unwrap();
     tls.set_certificate_chain_file(&server.certificate).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("https://{}/token", listener.local_addr().unwrap());
+    let url = format!(
+        "https://{host}:{}/token",
+        listener.local_addr().unwrap().port()
+    );
     let (sender, requests) = mpsc::channel();
     std::thread::spawn(move || {
         let mut stream = BufReader::new(tls.build().accept(listener.accept().unwrap().0).unwrap());
         let head: Vec<String> = (&mut stream)
             .lines()
-            .map(Result::unwrap)
+            .map_while(Result::ok)
             .take_while(|line| !line.is_empty())
             .collect();
         let length = head
@@ -30,7 +34,7 @@ fn token_request(scene: &Scene, server: &Identity, worker: Worker) -> String {
             .find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
         let mut request = head.join("\n");
         stream
-            .take(length.unwrap())
+            .take(length.unwrap_or(0))
             .read_to_string(&mut request)
             .unwrap();
         sender.send(request).unwrap();
@@ -92,7 +96,25 @@ fn oauth_properties_reach_the_token_endpoint() {
         ),
     ];
     for (worker, expected) in cases {
-        let request = token_request(&scene, &server, worker);
+        let request = token_request(&scene, &server, "127.0.0.1", worker);
         assert!(request.contains(expected), "{request}");
+    }
+}
+
+#[test]
+fn a_token_endpoints_common_name_counts_for_a_host_name_but_not_for_an_address() {
+    let (scene, authority) = (Scene::new("oauth_name"), Authority::new());
+    for (host, is_accepted) in [("localhost", true), ("127.0.0.1", false)] {
+        let worker = scene
+            .worker()
+            .set("sasl.oauthbearer.client.credentials.client.id", "u")
+            .set("sasl.oauthbearer.client.credentials.client.secret", "p")
+            .set(
+                "https.ca.location",
+                authority.certificate().to_str().unwrap(),
+            );
+        let server = authority.sign_without_extensions(host);
+        let request = token_request(&scene, &server, host, worker);
+        assert_eq!(request.contains("Basic dTpw"), is_accepted, "{host}");
     }
 }

@@ -11,9 +11,9 @@ use crate::support::command::{Finished, run_files, run_with};
 use crate::support::connector::write_files;
 use crate::support::kafka::{Options, Secure};
 use crate::support::postgres::{PASSWORD, Shutdown};
-use crate::support::tls::Authority;
+use crate::support::tls::{Authority, Identity};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup};
-use crate::tls::secured_postgres;
+use crate::tls::{delivers_with_each_transport, secured_postgres};
 
 pub(crate) fn check(
     worker: &Worker,
@@ -263,20 +263,44 @@ fn certificate_of(address: &str) -> PathBuf {
     path
 }
 
+/// The address of a server that only performs handshakes.
+fn handshake_server(identity: &Identity) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("localhost:{}", listener.local_addr().unwrap().port());
+    let acceptor = identity.acceptor().build();
+    std::thread::spawn(move || {
+        for tcp in listener.incoming().flatten() {
+            drop(acceptor.accept(tcp));
+        }
+    });
+    address
+}
+
 #[test]
 fn any_certificate_of_a_brokers_chain_is_a_trust_anchor() {
     let root = Authority::new();
     let issuer = root.intermediate();
+    // As from keytool, the host is only the common name.
+    let broker = issuer.sign_without_extensions("localhost");
+    let [chain, key] = [&broker.certificate, &broker.key]
+        .map(|path| std::fs::read_to_string(path).unwrap().replace('\n', "\\n"));
     let cluster = Kafka::start(&Options {
         secure: Some(Secure {
             protocol: "SSL",
             authority: &issuer,
             client_certificates: false,
         }),
+        properties: &[
+            (
+                "listener.name.secure.ssl.keystore.certificate.chain",
+                &chain,
+            ),
+            ("listener.name.secure.ssl.keystore.key", &key),
+        ],
         ..Options::default()
     });
     let address = cluster.secure_bootstrap();
-    let scene = Scene::on("trust", Postgres::shared(), cluster);
+    let mut scene = Scene::on("trust", Postgres::shared(), cluster);
     let worker = |address: &str, store: &Path| {
         let worker = scene.worker().over_tls("SSL", address, &root);
         worker.set("ssl.truststore.location", text(store))
@@ -293,19 +317,12 @@ fn any_certificate_of_a_brokers_chain_is_a_trust_anchor() {
     )
     .expect(0);
 
-    // A broker does not start with an expired certificate; this server only performs handshakes.
+    // A broker does not start with an expired certificate.
     let expired = issuer.sign_again(issuer.sign("localhost", "localhost"), "-days -1");
-    let (listener, acceptor) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        expired.acceptor().build(),
-    );
-    let outdated = format!("localhost:{}", listener.local_addr().unwrap().port());
-    std::thread::spawn(move || {
-        listener
-            .incoming()
-            .flatten()
-            .for_each(|tcp| drop(acceptor.accept(tcp)))
-    });
+    let outdated = handshake_server(&expired);
+    let overridden = handshake_server(&issuer.sign("localhost", "other"));
+    let less_specific = issuer.sign("localhost/CN=other", "other");
+    let less_specific = handshake_server(&issuer.sign_again(less_specific, "-days 2"));
     let by_address = address.replace("localhost", "127.0.0.1");
     let sibling = cleanup::folder("sibling").join("leaf.pem");
     let chain = std::fs::read(issuer.sign("localhost", "localhost").certificate).unwrap();
@@ -324,6 +341,8 @@ fn any_certificate_of_a_brokers_chain_is_a_trust_anchor() {
             worker(&by_address, &issuer.certificate()),
             worker(&by_address, &own),
             worker(&outdated, &issuer.certificate()),
+            worker(&overridden, &issuer.certificate()),
+            worker(&less_specific, &issuer.certificate()),
             by_default,
         ] {
             let connector = &connector;
@@ -334,4 +353,6 @@ fn any_certificate_of_a_brokers_chain_is_a_trust_anchor() {
             });
         }
     });
+    let trusting = worker(&address, &root.certificate());
+    delivers_with_each_transport(&mut scene, &trusting);
 }

@@ -14,7 +14,7 @@ use super::super::settings::tests::translate;
 use super::Cause;
 use super::peer::{Action, Peer};
 use super::tests::open;
-use crate::common::foreign::allow_partial_chains;
+use crate::common::foreign::verify_as_java;
 
 /// A key with a self-signed certificate.
 struct Identity {
@@ -28,7 +28,7 @@ impl Identity {
     }
 
     fn named(common_name: &str) -> Self {
-        allow_partial_chains().unwrap();
+        verify_as_java().unwrap();
         let curve = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
         let key = PKey::from_ec_key(EcKey::generate(&curve).unwrap()).unwrap();
         let mut name = X509Name::builder().unwrap();
