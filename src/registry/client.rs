@@ -85,7 +85,8 @@ impl Client {
             }
             // Like a topic, it often appears after the first event, and waiting loses nothing.
             Ok(None) => Failure::retriable(
-                "subject or version not found; register the schema, or enable auto-registration",
+                "subject or version not found; register the schema, enable auto-registration, or grant the \
+                 converter's user permission to read the subject",
             )
             .coded(LogCode::SchemaMissing),
             Err(failure) => failure,
@@ -104,7 +105,11 @@ impl Client {
                 Ok(()) => return Ok(found.schema),
                 Err(failure) => failure,
             },
-            Ok(None) => Failure::poison("schema not found; check the registry URL and the framing"),
+            // Karapace also answers a missing permission with 404.
+            Ok(None) => Failure::poison(
+                "schema not found; check the registry URL, the framing, and that the converter's user has \
+                 permission to read the schema's subject",
+            ),
             Err(failure) => failure,
         };
         let place = match id {

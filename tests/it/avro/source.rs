@@ -241,7 +241,8 @@ fn a_lookup_waits_for_its_subject_and_rejects_other_schemas() {
     scene.event("k", 1);
     insert(&mut scene, "k", &[json!({"other": 1})]);
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("not found");
-    walpost.wait_log("subject or version not found");
+    let line = walpost.wait_log("subject or version not found");
+    assert!(line.contains("permission to read the subject"), "{line}");
     let fields = json!([{"name": "n", "type": ["null", "int"], "default": null}]);
     let schema = json!(["null", {"type": "record", "name": "payload", "fields": fields, "connect.name": "payload"}]);
     let id = registry.register(&subject(&scene, "value"), &schema);
