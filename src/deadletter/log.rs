@@ -255,13 +255,17 @@ impl Log {
             settings: &settings,
         };
         let created = admin.create(&plan, creation).await;
-        created.map_err(|error| creation.mark(&error, not_created(what, &plan, &error)))?;
+        let is_new =
+            created.map_err(|error| creation.mark(&error, not_created(what, &plan, &error)))?;
         if creation == Creation::ValidateOnly {
             return Ok(());
         }
-        tracing::info!(topic, "created the {what}");
+        if is_new {
+            tracing::info!(topic, "created the {what}");
+        }
         match admin.partition_count(topic, CREATION).await? {
-            Some(_) => Ok(()),
+            Some(_) if is_new => Ok(()),
+            Some(_) => self.check(admin, what, topic).await,
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
             ))

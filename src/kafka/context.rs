@@ -51,21 +51,21 @@ struct LatestError {
 pub(super) struct ClientReport {
     pub(super) text: String,
     /// A listener that needs SASL closes the connection of a client without a login, which librdkafka cannot tell
-    /// from a broker that stops.
+    /// from a broker that stops. Only an earlier response tells them apart.
     pub(super) may_lack_login: bool,
 }
 
 impl ClientReport {
-    fn of_error(code: RDKafkaErrorCode, text: &str) -> Self {
-        let text = without_suppressed_count(text);
-        let may_lack_login = match code {
+    fn of_error(rebootstrap: &Rebootstrap, code: RDKafkaErrorCode, text: &str) -> Self {
+        let text = without_suppressed_count(&rebootstrap.without_wrong_guess(text));
+        let may_be_closed = match code {
             RDKafkaErrorCode::AllBrokersDown => true,
             RDKafkaErrorCode::BrokerTransportFailure => text.contains("in state UP"),
             _ => false,
         };
         Self {
             text,
-            may_lack_login,
+            may_lack_login: may_be_closed && !rebootstrap.has_protocol_worked(),
         }
     }
 
@@ -106,11 +106,15 @@ impl ClientErrors {
     }
 
     pub(crate) fn record_as(&self, logged_as: LogCode, code: RDKafkaErrorCode, text: &str) {
+        let report = ClientReport::without_hint(text.to_owned());
+        self.store(logged_as, code, report);
+    }
+
+    fn store(&self, logged_as: LogCode, code: RDKafkaErrorCode, mut report: ClientReport) {
         if code == RDKafkaErrorCode::PartitionEOF {
             // Not an error: consumers that read a topic to its end enable EOF events.
             return;
         }
-        let mut report = ClientReport::of_error(code, text);
         report.text = redact(&report.text).into_owned();
         let mut recent = self.recent.lock();
         self.has_content.store(true, Ordering::Release);
@@ -220,7 +224,8 @@ impl LoggingContext {
 
 impl ClientContext for LoggingContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.errors.record_disconnect(level, facility, message);
+        let text = self.rebootstrap.without_wrong_guess(message);
+        self.errors.record_disconnect(level, facility, &text);
         log(level, facility, message);
     }
 
@@ -228,7 +233,7 @@ impl ClientContext for LoggingContext {
         self.rebootstrap.on_error(code_of(&error));
         self.was_refused
             .store(is_refusal(reason), Ordering::Relaxed);
-        record_client_error(&self.errors, &error, &self.rebootstrap.explain(reason));
+        record_client_error(&self.errors, &self.rebootstrap, &error, reason);
     }
 }
 
@@ -295,13 +300,22 @@ pub(crate) fn is_refusal(reason: &str) -> bool {
 pub(super) const LOGIN_HINT: &str = "Kafka is running, check security.protocol, and for SASL set sasl.mechanism and sasl.jaas.config";
 
 /// Adds a hint to an error that may mean a closed connection.
-pub(crate) fn explain_disconnect(code: RDKafkaErrorCode, text: &str) -> String {
-    ClientReport::of_error(code, text).to_string()
+pub(crate) fn explain_disconnect(
+    rebootstrap: &Rebootstrap,
+    code: RDKafkaErrorCode,
+    text: &str,
+) -> String {
+    ClientReport::of_error(rebootstrap, code, text).to_string()
 }
 
 /// Stores an error from a client's error callback in `errors`. Ignores group coordinator errors,
 /// and omits a token endpoint's response.
-pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, reason: &str) {
+pub(crate) fn record_client_error(
+    errors: &ClientErrors,
+    rebootstrap: &Rebootstrap,
+    error: &KafkaError,
+    reason: &str,
+) {
     super::unreachable::record_error(reason);
     // A consumer must name a group, but these never join it, so the coordinator may be unavailable.
     if reason.starts_with("GroupCoordinator") || reason.starts_with("FindCoordinator") {
@@ -327,11 +341,13 @@ pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, rea
         }
         return;
     }
-    if is_refusal(reason) {
-        errors.record(RDKafkaErrorCode::BrokerTransportFailure, reason);
+    let code = if is_refusal(reason) {
+        RDKafkaErrorCode::BrokerTransportFailure
     } else {
-        errors.record(code_of(error), reason);
-    }
+        code_of(error)
+    };
+    let report = ClientReport::of_error(rebootstrap, code, &rebootstrap.explain(reason));
+    errors.store(log_code(code), code, report);
 }
 
 /// Forwards a librdkafka log line at debug or trace level. Important problems also reach the error
@@ -353,6 +369,7 @@ mod tests {
         let error = KafkaError::Global(RDKafkaErrorCode::Authentication);
         record_client_error(
             &errors,
+            &Rebootstrap::default(),
             &error,
             &format!("{NO_TOKEN}: {{\"echo\": \"secret\"}}"),
         );
@@ -407,6 +424,43 @@ mod tests {
                     "{reason}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_protocol_that_has_worked_gets_no_advice() {
+        let client = |protocol| {
+            let context = LoggingContext::default();
+            context.rebootstrap.set_servers("worked:1", protocol);
+            context
+        };
+        client("PLAINTEXT").rebootstrap.record_response();
+        for (code, reason, expected) in [
+            (
+                RDKafkaErrorCode::AllBrokersDown,
+                "1/1 brokers are down",
+                "1/1 brokers are down",
+            ),
+            (
+                RDKafkaErrorCode::BrokerTransportFailure,
+                "Disconnected: verify that security.protocol is correctly configured, broker might require \
+                 SASL authentication (after 9ms in state UP)",
+                "Disconnected (after 9ms in state UP)",
+            ),
+            (
+                RDKafkaErrorCode::BrokerTransportFailure,
+                "Disconnected: requesting ApiVersion: might be caused by incorrect security.protocol \
+                 configuration (connecting to a SSL listener?) (after 1ms in state APIVERSION_QUERY)",
+                "Disconnected: requesting ApiVersion (after 1ms in state APIVERSION_QUERY)",
+            ),
+        ] {
+            let [worked, untried] = ["PLAINTEXT", "SSL"].map(|protocol| {
+                let context = client(protocol);
+                context.error(KafkaError::Global(code), reason);
+                context.errors().latest_report().unwrap().to_string()
+            });
+            assert_eq!(worked, expected);
+            assert!(untried.contains("security.protocol"), "{untried}");
         }
     }
 

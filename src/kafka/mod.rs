@@ -268,9 +268,10 @@ impl Settings {
         T: FromClientConfigAndContext<C> + KafkaClient,
     {
         let servers = self.get("bootstrap.servers");
+        let protocol = self.get("security.protocol");
         context
             .rebootstrap()
-            .set_servers(servers.unwrap_or_default());
+            .set_servers(servers.unwrap_or_default(), protocol.unwrap_or("PLAINTEXT"));
         let client = self
             .credentials
             .with_stores(&self.config)?

@@ -11,6 +11,16 @@ pub(super) fn without_suppressed_count(text: &str) -> String {
     format!("{}{after}", before.trim_end_matches(", "))
 }
 
+/// The text without librdkafka's guess that a disconnect is due to `security.protocol` or to the broker's version.
+/// `None` if it has no such guess.
+pub(super) fn without_protocol_guess(text: &str) -> Option<String> {
+    let (before, guess) = text
+        .split_once(": might be caused by ")
+        .or_else(|| text.split_once(": verify that security.protocol "))?;
+    let state = guess.find(" (after ").map_or("", |start| &guess[start..]);
+    Some(format!("{before}{state}"))
+}
+
 /// Keeps the address and the reason of a failed connection, and drops the client's internal state.
 pub(crate) fn plain_error(text: &str) -> String {
     let mut text = without_suppressed_count(text);

@@ -15,6 +15,8 @@
 //! A disconnected client instead keeps its metadata and retries every 250 ms. It gets
 //! `bootstrap.servers` again after 10 s, or after an empty broker list.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,6 +27,7 @@ use rdkafka::ClientContext;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::outage::without_protocol_guess;
 use super::{ANY_TOPIC, code_of};
 use crate::common::foreign;
 use crate::common::log::{LogCode, warn};
@@ -57,6 +60,10 @@ const NO_BROKER_REACHABLE: Backoff = Backoff {
 /// An empty broker list is logged as a warning after this long.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
+/// The listeners that have returned metadata to any client of this process. A connector replaces its clients during
+/// an outage, so one client's memory would not do.
+static WORKING_LISTENERS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
 /// The bootstrap servers and rebootstrap state of one client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rebootstrap(Arc<State>);
@@ -64,6 +71,10 @@ pub(crate) struct Rebootstrap(Arc<State>);
 #[derive(Debug, Default)]
 struct State {
     servers: OnceLock<CString>,
+    /// `security.protocol` and `bootstrap.servers`.
+    listener: OnceLock<String>,
+    /// This client has added its listener to [`WORKING_LISTENERS`].
+    has_responded: AtomicBool,
     /// The client reported `AllBrokersDown` and has not reached a broker since.
     all_brokers_down: AtomicBool,
     connectivity: Mutex<Connectivity>,
@@ -86,10 +97,11 @@ struct Outage {
 }
 
 impl Rebootstrap {
-    /// Stores the value of `bootstrap.servers`.
-    pub(super) fn set_servers(&self, servers: &str) {
+    /// Stores the values of `bootstrap.servers` and `security.protocol`.
+    pub(super) fn set_servers(&self, servers: &str, protocol: &str) {
+        // A context belongs to one client, so this happens once.
+        let _ = self.0.listener.set(format!("{protocol}://{servers}"));
         if let Ok(servers) = CString::new(servers) {
-            // A context belongs to one client, so this happens once.
             let _ = self.0.servers.set(servers);
         }
     }
@@ -100,8 +112,33 @@ impl Rebootstrap {
         servers.and_then(|it| it.to_str().ok()).unwrap_or_default()
     }
 
+    /// Call when a broker has returned metadata, which it does only after a login.
+    pub(super) fn record_response(&self) {
+        if !self.0.has_responded.swap(true, Ordering::Relaxed) {
+            WORKING_LISTENERS
+                .lock()
+                .extend(self.0.listener.get().cloned());
+        }
+    }
+
+    /// Whether the client's `security.protocol` has worked with its bootstrap servers.
+    pub(super) fn has_protocol_worked(&self) -> bool {
+        self.0
+            .listener
+            .get()
+            .is_some_and(|listener| WORKING_LISTENERS.lock().contains(listener))
+    }
+
+    /// librdkafka's text about a disconnect, without the guesses that an earlier response has disproved.
+    pub(crate) fn without_wrong_guess<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        match without_protocol_guess(text) {
+            Some(text) if self.has_protocol_worked() => text.into(),
+            _ => text.into(),
+        }
+    }
+
     /// The text of a client error, with a hint if it concerns an advertised address.
-    pub(crate) fn explain<'a>(&self, reason: &'a str) -> std::borrow::Cow<'a, str> {
+    pub(crate) fn explain<'a>(&self, reason: &'a str) -> Cow<'a, str> {
         super::advertised::explain(reason, self.servers())
     }
 
@@ -118,6 +155,7 @@ impl Rebootstrap {
         let mut connectivity = self.0.connectivity.lock();
         let knows_brokers = foreign::knows_the_cluster(client);
         if knows_brokers && self.is_any_broker_reachable(client) {
+            self.record_response();
             *connectivity = Connectivity {
                 was_connected: true,
                 outage: None,

@@ -50,11 +50,14 @@ impl StorageKind {
         if Self::exists(admin, topic).await? {
             return Ok(self.check_compacted(admin, topic).await?.max_message_bytes);
         }
-        self.create(admin, plan, Creation::Create).await?;
-        tracing::info!(topic, "created the {what}");
+        let is_new = self.create(admin, plan, Creation::Create).await?;
+        if is_new {
+            tracing::info!(topic, "created the {what}");
+        }
         let limit = plan.settings.get("max.message.bytes");
         match admin.partition_count(topic, CREATION_TIMEOUT).await? {
-            Some(_) => Ok(limit.and_then(|limit| limit.parse().ok())),
+            Some(_) if is_new => Ok(limit.and_then(|limit| limit.parse().ok())),
+            Some(_) => Ok(self.check_compacted(admin, topic).await?.max_message_bytes),
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
             ))
@@ -62,13 +65,13 @@ impl StorageKind {
         }
     }
 
-    /// Sends the CreateTopics request.
+    /// Sends the CreateTopics request. Returns false if the topic already exists.
     pub(crate) async fn create(
         &self,
         admin: &Inspector,
         plan: &StorageTopic,
         creation: Creation,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let mut settings = plan.settings.clone();
         settings.insert("cleanup.policy".to_owned(), "compact".to_owned());
         let plan = TopicSpec {

@@ -1,4 +1,4 @@
-//! State that one producer passes to the next: rejected batches, timed-out transactions and stalls.
+//! State that one producer passes to the next: rejected batches, timed-out transactions, stalls and missing topics.
 //!
 //! If a broker rejects a batch without naming the record, the next attempt sends smaller batches,
 //! or those records one by one.
@@ -30,6 +30,8 @@ struct Learned {
     last_stall: Option<(Instant, Duration)>,
     /// The longest time that records may wait; set once records have expired by waiting longer.
     longest_wait: Option<Duration>,
+    /// The ids of the topics that went missing while records were in flight.
+    missing_topics: HashMap<String, u128>,
 }
 
 /// Each timeout divides the transaction window by 8, down to a few kilobytes.
@@ -40,6 +42,15 @@ impl BatchSize {
     /// The learned size in bytes; `None` if no batch has been too large.
     pub(crate) fn learned(&self) -> Option<usize> {
         self.0.lock().bytes
+    }
+
+    pub(super) fn set_missing_topic(&self, name: &str, id: u128) {
+        self.0.lock().missing_topics.insert(name.to_owned(), id);
+    }
+
+    /// The former id of a topic that is back.
+    pub(super) fn take_missing_topic(&self, name: &str) -> Option<u128> {
+        self.0.lock().missing_topics.remove(name)
     }
 
     /// Limits the batch size of later producers.

@@ -427,14 +427,24 @@ impl Producer {
         cause.unwrap_or_else(|| client.failure())
     }
 
+    /// The topics in which a recreation may have reordered records. A healthy producer can have some, from its
+    /// predecessor.
+    pub(crate) fn take_recreated_topics(&mut self) -> BTreeSet<String> {
+        let topics = std::mem::take(&mut self.dispatcher.recreated_in_flight);
+        match self.transactions {
+            // Their transaction is aborted.
+            Some(_) => BTreeSet::new(),
+            None => topics.into_iter().collect(),
+        }
+    }
+
     /// The anomalies since the last call.
     pub(crate) fn take_anomalies(&mut self) -> Anomalies {
         let mut anomalies = Anomalies::default();
         for client in self.dispatcher.pool.clients() {
             client.take_anomalies(&mut anomalies);
         }
-        let deleted = self.dispatcher.deleted_in_flight.drain(..);
-        anomalies.reordered.extend(deleted);
+        anomalies.reordered.extend(self.take_recreated_topics());
         if self.transactions.is_some() {
             // The abort hides the reordered records from consumers.
             anomalies.reordered.clear();

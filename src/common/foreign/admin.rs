@@ -121,8 +121,8 @@ pub(super) fn request<C: ClientContext, T>(
     }
 }
 
-/// Creates topics in one request. Returns the broker's first objection with its message, or else `NoError`. That a
-/// topic exists is no objection.
+/// Creates topics in one request. Returns the broker's first objection with its message. Without any, it
+/// returns `TopicAlreadyExists` if a topic existed, or else `NoError`.
 #[expect(unsafe_code, reason = "rdkafka does not return the message")]
 pub(crate) fn create_topics<C: ClientContext>(
     client: &Client<C>,
@@ -164,14 +164,15 @@ pub(crate) fn create_topics<C: ClientContext>(
             if results.len() < topics.len() || results.iter().any(|it| it.is_null()) {
                 return Err(Code::Fail);
             }
-            let mut verdicts = results.iter().map(|topic| {
+            let verdicts = results.iter().map(|topic| {
                 let message = owned(c::rd_kafka_topic_result_error_string(*topic));
                 let code = Code::from(c::rd_kafka_topic_result_error(*topic));
                 (code, message.unwrap_or_default())
             });
-            let objection =
-                verdicts.find(|it| !matches!(it.0, Code::NoError | Code::TopicAlreadyExists));
-            Ok(objection.unwrap_or((Code::NoError, String::new())))
+            let worst = verdicts
+                .filter(|(code, _)| *code != Code::NoError)
+                .min_by_key(|(code, _)| *code == Code::TopicAlreadyExists);
+            Ok(worst.unwrap_or((Code::NoError, String::new())))
         })
     }
 }

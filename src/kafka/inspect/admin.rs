@@ -10,19 +10,21 @@ use crate::kafka::creation::DefaultReplication;
 use crate::kafka::{Creation, TopicSpec, code_of, failed_with};
 
 impl Inspector {
-    /// Creates a topic. Succeeds if it already exists.
+    /// Creates a topic. Returns false if it already exists, which a broker that is starting may not have known.
     pub(crate) async fn create(
         &self,
         plan: &TopicSpec<'_>,
         creation: Creation,
-    ) -> Result<(), RequestError> {
+    ) -> Result<bool, RequestError> {
         self.create_replicated(std::slice::from_ref(plan), creation)
             .await
     }
 
     /// The same for several topics, in one request. After an error, some of them may have been created.
     pub(crate) async fn create_all(&self, plans: &[TopicSpec<'_>]) -> Result<(), RequestError> {
-        self.create_replicated(plans, Creation::Create).await
+        self.create_replicated(plans, Creation::Create)
+            .await
+            .map(drop)
     }
 
     /// Topics without a replication factor get the safest one that the cluster accepts.
@@ -30,7 +32,7 @@ impl Inspector {
         &self,
         plans: &[TopicSpec<'_>],
         creation: Creation,
-    ) -> Result<(), RequestError> {
+    ) -> Result<bool, RequestError> {
         if plans.iter().any(|plan| plan.replication_factor.is_none()) {
             for replication in self.preferred_replication().await? {
                 match self.request_creation(plans, creation, replication).await {
@@ -63,7 +65,7 @@ impl Inspector {
         plans: &[TopicSpec<'_>],
         creation: Creation,
         default: DefaultReplication,
-    ) -> Result<(), RequestError> {
+    ) -> Result<bool, RequestError> {
         let topics: Result<Vec<_>, _> = plans
             .iter()
             .map(|plan| plan.to_new_topic(default))
@@ -85,7 +87,8 @@ impl Inspector {
             )
         });
         match verdict.await? {
-            (Code::NoError, _) => Ok(()),
+            (Code::NoError, _) => Ok(true),
+            (Code::TopicAlreadyExists, _) => Ok(false),
             (code, message) if message.is_empty() => Err(code.into()),
             // Only the message names a policy or a quota.
             (code, message) => {

@@ -187,6 +187,7 @@ pub(super) fn fetch_metadata<C: RebootstrapContext>(
     rebootstrap_if_lost(client);
     let metadata = client.fetch_metadata(topic, timeout);
     let metadata = metadata.map_err(|error| code_of(&error))?;
+    client.context().rebootstrap().record_response();
     unreachable::record_response(bootstrap_servers(client));
     advertised::record_response(&metadata, bootstrap_servers(client));
     Ok(metadata)

@@ -163,7 +163,7 @@ mod tests {
     use rdkafka::error::KafkaError;
 
     use super::*;
-    use crate::kafka::record_client_error;
+    use crate::kafka::{Rebootstrap, record_client_error};
 
     #[test]
     fn an_outage_has_neither_the_error_code_nor_the_state_of_the_client() {
@@ -178,7 +178,12 @@ mod tests {
             ),
         ] {
             let errors = ClientErrors::default();
-            errors.record(code, reason);
+            record_client_error(
+                &errors,
+                &Rebootstrap::default(),
+                &KafkaError::Global(code),
+                reason,
+            );
             let error = RequestError::no_broker(errors.latest_report());
             for failure in [error.failure("ask"), error.read_failure("ask")] {
                 assert_eq!(failure.to_string(), format!("ask: {NO_BROKER} {expected}"));
@@ -203,7 +208,12 @@ mod tests {
         ] {
             let errors = ClientErrors::default();
             if !reason.is_empty() {
-                record_client_error(&errors, &KafkaError::Global(Code::Authentication), reason);
+                record_client_error(
+                    &errors,
+                    &Rebootstrap::default(),
+                    &KafkaError::Global(Code::Authentication),
+                    reason,
+                );
             }
             let pause = |timeout| Retry::new(&errors, "", timeout).pause_after(code);
             assert_eq!(pause(BROKER_TIMEOUT).is_ok(), is_retried, "{reason} {code}");

@@ -119,7 +119,8 @@ impl ClientContext for Reports {
                 self.acks.changed.notify_one();
             }
         } else {
-            self.errors.record_disconnect(level, facility, message);
+            let text = self.rebootstrap.without_wrong_guess(message);
+            self.errors.record_disconnect(level, facility, &text);
         }
         kafka::log(level, facility, message);
     }
@@ -130,7 +131,7 @@ impl ClientContext for Reports {
         // `GaplessGuarantee` follows a broker's rejection, which the record's delivery report
         // describes better.
         if !matches!(code, Code::Fatal | Code::GaplessGuarantee) {
-            kafka::record_client_error(&self.errors, &error, &self.rebootstrap.explain(reason));
+            kafka::record_client_error(&self.errors, &self.rebootstrap, &error, reason);
         }
         // `ClusterAuthorizationFailed` is the response to InitProducerId, which librdkafka would
         // retry forever without failing any record.

@@ -83,7 +83,8 @@ impl Dispatcher {
                     leaders,
                     records,
                 } => self.assign_partitions(&topic, &leaders, records),
-                LookupResult::Deleted(topic) => self.on_topic_deleted(&topic),
+                LookupResult::Missing(topic) => self.on_topic_missing(&topic),
+                LookupResult::Recreated(topic) => self.on_topic_recreated(&topic),
             }
         }
         self.check_waiting_records();
@@ -94,7 +95,7 @@ impl Dispatcher {
         // Without topic ids, fewer partitions are the only sign of a new topic.
         let known = self.topics.get(name).map_or(0, |topic| topic.queues.len());
         if (1..known).contains(&leaders.len()) {
-            return self.on_topic_deleted(name);
+            return self.on_topic_recreated(name);
         }
         self.set_leaders(name, leaders, Instant::now());
         if let Some(topic) = self.topics.get(name)
@@ -102,6 +103,13 @@ impl Dispatcher {
         {
             let ends = topic.queues.iter().map(|&index| self.queues[index].end);
             self.ends.set_topic(name, id, ends.collect());
+            if self
+                .learned
+                .take_missing_topic(name)
+                .is_some_and(|old| old != id)
+            {
+                self.recreated_in_flight.push(name.to_owned());
+            }
         }
         if let Some(topic) = self.topics.get_mut(name)
             && let Some(ledger) = &topic.ledger
@@ -114,25 +122,44 @@ impl Dispatcher {
             let topic = self.topics.get_mut(name);
             match topic.and_then(|topic| topic.queue_index(placement)) {
                 Some(index) => self.push_to(index, record),
-                None => return self.on_topic_deleted(name),
+                None => return self.on_topic_recreated(name),
             }
         }
     }
 
-    /// Fails the producer because a topic was deleted or recreated, and records whether it had
-    /// records in flight.
-    fn on_topic_deleted(&mut self, name: &str) {
-        let in_flight = self.topics.get(name).is_some_and(|topic| {
+    /// Fails the producer because a topic was recreated, and records whether it had records in flight.
+    fn on_topic_recreated(&mut self, name: &str) {
+        if self.has_records_in_flight(name) {
+            self.recreated_in_flight.push(name.to_owned());
+        }
+        self.fail_for_topic(name, "it was deleted and recreated");
+    }
+
+    /// Fails the producer, because the topic may be recreated at any moment. Its id tells a later producer whether
+    /// that has happened.
+    fn on_topic_missing(&mut self, name: &str) {
+        if self.has_records_in_flight(name) {
+            match self.watch.topic_id(self.topics[name].watched) {
+                Some(id) => self.learned.set_missing_topic(name, id),
+                // Without ids, nothing can rule it out.
+                None => self.recreated_in_flight.push(name.to_owned()),
+            }
+        }
+        let reason =
+            "the broker does not know it; either it was deleted, or the broker is still starting";
+        self.fail_for_topic(name, reason);
+    }
+
+    fn has_records_in_flight(&self, name: &str) -> bool {
+        self.topics.get(name).is_some_and(|topic| {
             let is_sent = |&index: &usize| !self.queues[index].in_flight().is_empty();
             self.watch.has_unverified_ack(topic.watched) || topic.queues.iter().any(is_sent)
-        });
-        if in_flight {
-            self.deleted_in_flight.push(name.to_owned());
-        }
+        })
+    }
+
+    fn fail_for_topic(&mut self, name: &str, reason: &'static str) {
         let attempt = format!("produce to topic {name:?}");
-        self.fail(
-            Failure::reread(attempt, "it was deleted or recreated").coded(LogCode::TopicMissing),
-        );
+        self.fail(Failure::reread(attempt, reason).coded(LogCode::TopicMissing));
     }
 
     /// Records how long records have waited, and fails the producer if it has stalled.

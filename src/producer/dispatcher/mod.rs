@@ -140,8 +140,9 @@ pub(super) struct Dispatcher {
     pub(super) tick: Tick,
     /// The error with which the dispatcher itself failed the clients.
     pub(super) failure: Option<Failure>,
-    /// Topics that were deleted while records were in flight.
-    pub(super) deleted_in_flight: Vec<String>,
+    /// Topics that were recreated while records were in flight, also those of an earlier producer.
+    pub(super) recreated_in_flight: Vec<String>,
+    learned: BatchSize,
     /// Topics whose records have waited long enough to become late, and the longest wait.
     pub(super) delayed: BTreeMap<Arc<str>, Duration>,
     /// No unacknowledged record was enqueued before this.
@@ -179,7 +180,11 @@ impl Dispatcher {
         let policy = SendPolicy::apply(&mut settings, max_clients);
         let stall = StallDetector::new(batch_size.clone());
         let transactional = settings.get("transactional.id").is_some();
-        let client = Arc::new(Client::start(&settings, Arc::clone(&acks), batch_size)?);
+        let client = Arc::new(Client::start(
+            &settings,
+            Arc::clone(&acks),
+            batch_size.clone(),
+        )?);
         let now = Instant::now();
         Ok(Self {
             partitioner: Partitioner::new(&settings),
@@ -188,7 +193,8 @@ impl Dispatcher {
             backlog: BacklogDetector::new(),
             tick,
             failure: None,
-            deleted_in_flight: Vec::new(),
+            recreated_in_flight: Vec::new(),
+            learned: batch_size,
             delayed: BTreeMap::new(),
             oldest_queued_at: now,
             ends: WrittenEnds::default(),

@@ -60,8 +60,10 @@ pub(super) enum LookupResult {
         leaders: Vec<i32>,
         records: UnassignedRecords,
     },
-    /// It was deleted, and perhaps recreated.
-    Deleted(Arc<str>),
+    /// The broker does not know it. A broker that is starting says that of every topic, if it uses ZooKeeper.
+    Missing(Arc<str>),
+    /// It has another id.
+    Recreated(Arc<str>),
 }
 
 struct WatchedTopic {
@@ -336,10 +338,10 @@ impl WatchedTopic {
         match description.error {
             Code::UnknownTopicOrPartition => {
                 let has_existed = self.id.is_some() || now - self.added_at > PROPAGATION_TIMEOUT;
-                return has_existed.then_some(LookupResult::Deleted(topic));
+                return has_existed.then_some(LookupResult::Missing(topic));
             }
             Code::NoError if *self.id.get_or_insert(description.id) != description.id => {
-                return Some(LookupResult::Deleted(topic));
+                return Some(LookupResult::Recreated(topic));
             }
             // Any other error, such as a missing ACL, is reported when the records are sent.
             _ => {}

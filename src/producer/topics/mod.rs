@@ -289,13 +289,14 @@ impl Topics {
             replication_factor: group.replication_factor,
             settings: &group.settings,
         };
-        match admin.create(&plan, Creation::Create).await {
-            Ok(()) => {
-                tracing::info!(topic, group = group.name, "created the topic");
-                Ok(())
-            }
-            Err(error) => Err(creation_failure(&plan, group, &error)),
+        let is_new = admin
+            .create(&plan, Creation::Create)
+            .await
+            .map_err(|error| creation_failure(&plan, group, &error))?;
+        if is_new {
+            tracing::info!(topic, group = group.name, "created the topic");
         }
+        Ok(())
     }
 }
 

@@ -185,6 +185,8 @@ impl Sender {
             waits_for_kafka,
         });
         self.telemetry.coded_trouble(Trouble::Kafka, kafka_error);
+        let recreated = self.producer.take_recreated_topics();
+        self.report_reordering(recreated);
     }
 
     /// Reports the topic of the held record, unless the producer has already found it.
@@ -209,13 +211,17 @@ impl Sender {
                  duplicate"
             );
         }
-        for topic in anomalies.reordered {
+        self.report_reordering(anomalies.reordered);
+    }
+
+    fn report_reordering(&self, topics: BTreeSet<String>) {
+        for topic in topics {
             self.telemetry
                 .update_source(|figures| figures.reorderings += 1);
             warn!(
                 LogCode::RecordsOutOfOrder,
                 topic,
-                "records may be out of order: while requests were in flight, the topic was deleted or \
+                "records may be out of order: while requests were in flight, the topic was recreated or \
                  the broker lost the producer's sequence numbers"
             );
         }

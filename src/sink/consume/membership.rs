@@ -156,7 +156,7 @@ impl ClientContext for Membership {
         // The text of an authentication error may quote a token endpoint's response.
         let text = match code {
             Code::Authentication if !is_refusal(reason) => error.to_string(),
-            _ => explain_disconnect(code, reason),
+            _ => explain_disconnect(self.rebootstrap(), code, reason),
         };
         let logged_as = if is_refusal(reason) {
             LogCode::KafkaUnreachable

@@ -108,10 +108,10 @@ impl LagMonitor {
     }
 
     async fn measure(&mut self) -> Result<Backlog, Failure> {
-        let tasks: Vec<TaskReport> = self.tasks.iter().map(|task| task.get().clone()).collect();
-        let owned: BTreeSet<&TopicPartition> = tasks
+        let mut tasks: Vec<TaskReport> = self.tasks.iter().map(|task| task.get().clone()).collect();
+        let owned: BTreeSet<TopicPartition> = tasks
             .iter()
-            .flat_map(|task| task.partitions.keys())
+            .flat_map(|task| task.partitions.keys().cloned())
             .collect();
         let stored = tasks
             .iter()
@@ -129,6 +129,14 @@ impl LagMonitor {
         })
         .await?;
         let topics_exist = !owned.is_empty() || !access.partitions.is_empty();
+        // librdkafka does not report a reconnection. But the group's coordinator and the leaders have responded since
+        // the tasks' reports, or else there is no topic that needs them.
+        if !logs.is_empty() || !topics_exist {
+            for task in &mut tasks {
+                task.consumer_error
+                    .take_if(|error| error.code == LogCode::KafkaUnreachable);
+            }
+        }
         let missing =
             crate::sink::check::missing_topics(&self.context.sink.topics, &access.partitions);
         // A denied topic has no partitions either, and is reported as a stall.
@@ -140,7 +148,7 @@ impl LagMonitor {
         if let Some((read_at, stored)) = &stored {
             let others = logs
                 .iter()
-                .filter(|(topic_partition, _)| !owned.contains(topic_partition));
+                .filter(|(topic_partition, _)| !owned.contains(*topic_partition));
             for (stall, lag) in
                 self.group
                     .diverted(self.context.sink.group(), others, (*read_at, stored))

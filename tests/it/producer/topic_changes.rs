@@ -1,12 +1,18 @@
 //! What walpost has learned about a topic can change while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::run_files;
-use crate::support::gateway::produce::{NOT_ENOUGH_REPLICAS, Outcome, ProduceFault, Selection};
-use crate::support::gateway::{Action, DESCRIBE_CONFIGS, Gateway};
+use crate::support::gateway::produce::{
+    NOT_ENOUGH_REPLICAS, Outcome, ProduceFault, Selection, UNKNOWN_TOPIC_OR_PARTITION,
+};
+use crate::support::gateway::{
+    Action, CREATE_TOPICS, DESCRIBE_CONFIGS, Gateway, METADATA, PRODUCE,
+};
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
@@ -53,6 +59,65 @@ fn a_recreated_topic_gets_its_keys_by_the_new_partition_count() {
             assert_eq!(*first, record.partition, "{before} to {after} partitions");
         }
     }
+}
+
+/// With ZooKeeper, a broker that is starting knows no topic yet.
+#[test]
+fn a_missing_topic_counts_as_recreated_only_if_it_returns_with_another_id() {
+    const OUT_OF_ORDER: &str = "records may be out of order";
+    let mut scene = Scene::new("starting");
+    let topic = scene.topic("order");
+    scene.kafka.create_topic(&topic, 1, &[]);
+    let gateway = Gateway::to(&scene.kafka);
+    let worker = scene
+        .worker()
+        .set("bootstrap.servers", &gateway.bootstrap());
+    let connector = scene
+        .connector()
+        .set("retriable.restart.connector.wait.ms", "100")
+        .set("topic.creation.default.partitions", "1")
+        .set("topic.creation.default.replication.factor", "1");
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(KAFKA_OUTAGE);
+    walpost.wait_streaming();
+    write_keys(&mut scene);
+    for is_recreated in [false, true] {
+        stay_quiet(&mut walpost);
+        let creations = Arc::new(AtomicUsize::new(0));
+        let (name, counted, mut is_in_flight) = (topic.clone(), Arc::clone(&creations), false);
+        gateway.set(move |request| {
+            if !request.contains(&name) {
+                return Action::Forward;
+            }
+            is_in_flight |= request.api() == PRODUCE;
+            match request.api() {
+                PRODUCE | METADATA if is_in_flight => {
+                    Action::Reject(name.clone(), UNKNOWN_TOPIC_OR_PARTITION)
+                }
+                CREATE_TOPICS => {
+                    counted.fetch_add(1, Ordering::SeqCst);
+                    Action::Forward
+                }
+                _ => Action::Forward,
+            }
+        });
+        scene.event("k", 1);
+        wait::until("the next attempt misses the topic", wait::SOON, || {
+            creations.load(Ordering::SeqCst) > 0
+        });
+        if is_recreated {
+            let _held = gateway.hold_writes();
+            scene.kafka.delete_topic(&topic);
+            scene.kafka.create_topic(&topic, 1, &[]);
+        }
+        gateway.set(|_| Action::Forward);
+        write_keys(&mut scene);
+        if !is_recreated {
+            let log = walpost.log();
+            assert!(!log.contains(OUT_OF_ORDER), "{log}");
+            assert!(!log.contains("created the topic"), "{log}");
+        }
+    }
+    walpost.wait_log(OUT_OF_ORDER);
 }
 
 /// librdkafka ignores a leader whose epoch is lower than that of the deleted topic.

@@ -47,6 +47,8 @@ fn kafka_may_stop_freeze_and_be_killed() {
     wait_delivered(&scene, &committed);
     check(&scene.records("order"), &committed);
     assert!(walpost.is_running());
+    let complaints = walpost.complaints().join("\n");
+    assert!(!complaints.contains("security.protocol"), "{complaints}");
     let position = scene.position();
     scene.wait_confirmed(position);
 }

@@ -5,8 +5,11 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 
+use crate::http::verdict::status_with;
 use crate::sink::{EFFECT, INBOX_EVENTS, Writer, expect_effects, on, scene, sink, through, with};
 use crate::support::cleanup::Signal;
+use crate::support::codes::KAFKA_OUTAGE;
+use crate::support::gateway::{Action, Gateway, JOIN_GROUP};
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, kafka, wait};
@@ -402,6 +405,32 @@ fn a_kafka_that_is_away_is_waited_for_and_holds_up_no_stop() {
     expect_effects(&mut scene, 200);
     scene.kafka.kill_node(0);
     walpost.stop();
+}
+
+/// After a long outage, the group waits a whole session timeout for the sink's former membership.
+#[test]
+fn an_outage_gets_no_advice_on_the_protocol_and_is_not_reported_after_its_end() {
+    let mut scene = scene("returned");
+    let writer = Writer::new(&scene, 1);
+    let gateway = Gateway::to(&scene.kafka);
+    let worker = scene
+        .worker()
+        .set("bootstrap.servers", &gateway.bootstrap());
+    let connector = quick(sink(&scene, EFFECT));
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(KAFKA_OUTAGE);
+    writer.events(1, 1);
+    expect_effects(&mut scene, 1);
+    gateway.set(|_| Action::Disconnect);
+    walpost.wait_code("kafka_unreachable");
+    walpost.wait_log("partitions revoked");
+    gateway.set(|request| match request.api() {
+        JOIN_GROUP => Action::Ignore,
+        _ => Action::Forward,
+    });
+    let address = format!("127.0.0.1:{}", walpost.port());
+    status_with(&address, "waiting for the rebalance to finish");
+    let complaints = walpost.complaints().join("\n");
+    assert!(!complaints.contains("security.protocol"), "{complaints}");
 }
 
 /// Here it is a neighbour that holds the group up; a member that the client has forgotten looks the same.
