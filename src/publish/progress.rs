@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use smallvec::SmallVec;
+
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::observability::Stage;
@@ -15,32 +17,58 @@ pub(super) struct StageProgress {
     confirmed: Lsn,
     /// One entry per batch with commits, kept until it is confirmed.
     commits: VecDeque<BatchMark>,
+    /// The events that await their latency, each group with the end LSN of its batch.
+    undelivered: VecDeque<(Lsn, CommitGroup)>,
     newest_commit_us: Option<i64>,
 }
 
 /// The Postgres transactions that ended in one batch. Times are in microseconds since the epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct BatchCommits {
-    pub(super) oldest_us: i64,
-    pub(super) newest_us: i64,
-    /// Events of these transactions.
-    pub(super) events: u64,
+    oldest_us: Option<i64>,
+    newest_us: Option<i64>,
+    groups: SmallVec<CommitGroup, 8>,
 }
 
-/// The data for lag and latency metrics of one batch.
+/// The events of consecutive transactions that committed within [`GROUP_SPAN_US`] of the first one.
+#[derive(Debug, Clone, Copy)]
+struct CommitGroup {
+    time_us: i64,
+    events: u64,
+}
+
+/// The lowest bucket of the latency histogram. With it, frequent commits share one update of the histogram.
+const GROUP_SPAN_US: u64 = 1_000;
+
+impl BatchCommits {
+    pub(super) fn add(&mut self, time_us: i64, events: u64) {
+        self.oldest_us.get_or_insert(time_us);
+        self.newest_us = Some(time_us);
+        if let Some(group) = self.groups.last_mut()
+            && group.time_us.abs_diff(time_us) < GROUP_SPAN_US
+        {
+            group.events += events;
+        } else if events > 0 {
+            self.groups.push(CommitGroup { time_us, events });
+        }
+    }
+}
+
+/// The data for the lag metrics of one batch.
 #[derive(Debug)]
 struct BatchMark {
     /// The end LSN of its last commit.
     end: Lsn,
     /// The time of its first commit.
     oldest_us: i64,
-    /// The number of its events; zero once their delivery has been reported.
-    events: u64,
 }
 
 /// At this limit, new batches are merged into the newest entry. That can overstate the lag in
 /// seconds slightly, but never understates it.
 const MARKS_MAX: usize = 4096;
+
+/// The same for undelivered groups and their latency. They then take 6 MB.
+const GROUPS_MAX: usize = 1 << 18;
 
 impl StageProgress {
     /// Starts every stage at `at`.
@@ -51,6 +79,7 @@ impl StageProgress {
             stored: at,
             confirmed: at,
             commits: VecDeque::new(),
+            undelivered: VecDeque::new(),
             newest_commit_us: None,
         }
     }
@@ -61,19 +90,24 @@ impl StageProgress {
     }
 
     /// Records a batch that was read up to the resume LSN `end`, and its commits, if any.
-    pub(super) fn add_batch(&mut self, end: Lsn, commits: Option<BatchCommits>) {
+    pub(super) fn add_batch(&mut self, end: Lsn, commits: &BatchCommits) {
         self.received(end);
-        let Some(batch) = commits else { return };
-        self.newest_commit_us = Some(batch.newest_us);
+        let Some(oldest_us) = commits.oldest_us else {
+            return;
+        };
+        self.newest_commit_us = commits.newest_us;
         if self.commits.len() < MARKS_MAX {
-            self.commits.push_back(BatchMark {
-                end,
-                oldest_us: batch.oldest_us,
-                events: batch.events,
-            });
+            self.commits.push_back(BatchMark { end, oldest_us });
         } else if let Some(newest) = self.commits.back_mut() {
             newest.end = end;
-            newest.events += batch.events;
+        }
+        for group in commits.groups.iter() {
+            if self.undelivered.len() < GROUPS_MAX {
+                self.undelivered.push_back((end, *group));
+            } else if let Some((newest_end, newest)) = self.undelivered.back_mut() {
+                *newest_end = end;
+                newest.events += group.events;
+            }
         }
     }
 
@@ -87,15 +121,16 @@ impl StageProgress {
         self.advance(Stage::Delivered, lsn)
     }
 
-    /// Takes the commit time and event count of each batch delivered since the last call. All
-    /// events of a batch get its oldest commit time, which can overstate their latency slightly.
+    /// Takes the commit times of the events delivered since the last call, each with its number of events.
     pub(super) fn take_delivered(&mut self) -> impl Iterator<Item = (i64, u64)> {
-        let delivered = self.delivered;
-        // Entries that were taken earlier and are not confirmed yet have zero events.
-        let marks = self.commits.iter_mut();
-        let marks = marks.take_while(move |mark| mark.end <= delivered);
-        let taken = marks.map(|mark| (mark.oldest_us, std::mem::take(&mut mark.events)));
-        taken.filter(|(_, events)| *events > 0)
+        let count = self.groups_up_to(self.delivered);
+        self.undelivered
+            .drain(..count)
+            .map(|(_, group)| (group.time_us, group.events))
+    }
+
+    fn groups_up_to(&self, lsn: Lsn) -> usize {
+        self.undelivered.partition_point(|(end, _)| *end <= lsn)
     }
 
     /// Advances the stored LSN. Fails if that would pass the delivered LSN.
@@ -116,6 +151,8 @@ impl StageProgress {
         while self.commits.front().is_some_and(|mark| mark.end <= lsn) {
             self.commits.pop_front();
         }
+        let count = self.groups_up_to(lsn);
+        self.undelivered.drain(..count);
     }
 
     pub(super) fn at(&self, stage: Stage) -> Lsn {
@@ -160,12 +197,25 @@ mod tests {
         Lsn::new(raw).unwrap()
     }
 
-    fn times(us: i64) -> Option<BatchCommits> {
-        Some(BatchCommits {
-            oldest_us: us,
-            newest_us: us,
-            events: 1,
-        })
+    fn times(us: i64) -> BatchCommits {
+        let mut commits = BatchCommits::default();
+        commits.add(us, 1);
+        commits
+    }
+
+    #[test]
+    fn the_events_of_a_backlog_keep_their_own_commit_times() {
+        let mut commits = BatchCommits::default();
+        // A commit without events, two within a millisecond, a later one, and a clock that was set back.
+        for (time_us, events) in [(0, 0), (5_000, 1), (5_900, 2), (60_000_000, 4), (7_000, 1)] {
+            commits.add(time_us, events);
+        }
+        let mut progress = StageProgress::starting_at(lsn(10));
+        progress.add_batch(lsn(20), &commits);
+        assert_eq!(progress.oldest_pending_us(Stage::Delivered), Some(0));
+        progress.delivered(lsn(20)).unwrap();
+        let taken: Vec<_> = progress.take_delivered().collect();
+        assert_eq!(taken, [(5_000, 3), (60_000_000, 4), (7_000, 1)]);
     }
 
     #[test]
@@ -183,8 +233,8 @@ mod tests {
     #[test]
     fn the_age_of_a_stage_is_that_of_its_oldest_pending_commit() {
         let mut progress = StageProgress::starting_at(lsn(10));
-        progress.add_batch(lsn(20), times(100));
-        progress.add_batch(lsn(30), times(200));
+        progress.add_batch(lsn(20), &times(100));
+        progress.add_batch(lsn(30), &times(200));
         assert_eq!(progress.oldest_pending_us(Stage::Delivered), Some(100));
         progress.delivered(lsn(20)).unwrap();
         assert_eq!(progress.oldest_pending_us(Stage::Delivered), Some(200));
@@ -201,16 +251,17 @@ mod tests {
     fn each_event_is_told_of_once_when_it_is_delivered() {
         let mut progress = StageProgress::starting_at(lsn(10));
         let taken = |progress: &mut StageProgress| progress.take_delivered().collect::<Vec<_>>();
-        for n in 0..MARKS_MAX as u64 + 10 {
-            progress.add_batch(lsn(20 + n), times(100));
+        for n in 0..GROUPS_MAX as u64 + 10 {
+            progress.add_batch(lsn(20 + n), &times(100));
         }
+        assert_eq!(progress.undelivered.len(), GROUPS_MAX);
         assert_eq!(taken(&mut progress), []);
         progress.delivered(lsn(21)).unwrap();
         assert_eq!(taken(&mut progress), [(100, 1), (100, 1)]);
         assert_eq!(taken(&mut progress), []);
-        progress.delivered(lsn(20 + MARKS_MAX as u64 + 9)).unwrap();
+        progress.delivered(lsn(20 + GROUPS_MAX as u64 + 9)).unwrap();
         let rest: u64 = taken(&mut progress).iter().map(|(_, events)| events).sum();
-        assert_eq!(rest, MARKS_MAX as u64 + 8);
+        assert_eq!(rest, GROUPS_MAX as u64 + 8);
     }
 
     #[test]
@@ -218,7 +269,7 @@ mod tests {
         let mut progress = StageProgress::starting_at(lsn(1));
         let count = MARKS_MAX as u64 + 10;
         for n in 1..=count {
-            progress.add_batch(lsn(n * 10), times(n as i64));
+            progress.add_batch(lsn(n * 10), &times(n as i64));
         }
         assert_eq!(progress.commits.len(), MARKS_MAX);
         progress.delivered(lsn(count * 10 - 1)).unwrap();

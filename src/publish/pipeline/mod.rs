@@ -103,12 +103,12 @@ const TIME_SLICE: Duration = Duration::from_millis(50);
 const EVENTS_PER_CLOCK_CHECK: u32 = 64;
 
 /// Where a batch ends.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Default)]
 pub(super) struct BatchEnd {
     /// The last resume point in the batch.
     pub(super) last: Option<ResumePoint>,
     /// The transactions that ended in the batch.
-    pub(super) commits: Option<BatchCommits>,
+    pub(super) commits: BatchCommits,
 }
 
 /// The way from events to offsets.
@@ -409,12 +409,7 @@ impl Pipeline {
         self.observer.on_commit(point);
         let events = std::mem::take(&mut self.open_transaction_events);
         if let Some(commit) = point.commit() {
-            let before = self.batch.commits;
-            self.batch.commits = Some(BatchCommits {
-                oldest_us: before.map_or(commit.time_us, |before| before.oldest_us),
-                newest_us: commit.time_us,
-                events: before.map_or(0, |before| before.events) + events,
-            });
+            self.batch.commits.add(commit.time_us, events);
         }
         self.end_transaction(point)
     }

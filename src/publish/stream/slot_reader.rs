@@ -160,7 +160,7 @@ impl EventSource for SlotReader<'_> {
         }
         self.progress.received(self.source.received());
         if let Some(end) = batch.last {
-            self.progress.add_batch(end.lsn(), batch.commits);
+            self.progress.add_batch(end.lsn(), &batch.commits);
             if let Some(seen) = self.source.commits_before(end.lsn()) {
                 self.evidence.add(end.lsn(), seen);
             }

@@ -179,3 +179,32 @@ fn every_line_of_a_json_log_is_json() {
         assert!(parsed.is_ok(), "{line}");
     }
 }
+
+#[test]
+fn each_event_of_a_backlog_has_its_own_delivery_time() {
+    const OLD: f64 = 2.0;
+    const FRESH: f64 = 50.0;
+    let mut scene = Scene::new("backlog_age");
+    let mut walpost = scene.start();
+    walpost.stop();
+    let before_old = std::time::Instant::now();
+    // The first event after a start is sent alone.
+    scene.event("k", 1);
+    scene.event("k", 2);
+    // The age of these two events is what the test is about.
+    scene.sql("select pg_sleep(1.5)");
+    let before_fresh = std::time::Instant::now();
+    scene.events("order", "k", 3, 52);
+    let mut walpost = walpost.again();
+    walpost.wait_streaming();
+    let seconds = wait::value("the backlog is delivered", wait::SOON, || {
+        let metrics = walpost.metrics();
+        (metrics.sum("walpost_delivery_seconds_count", &[]) >= OLD + FRESH)
+            .then(|| metrics.sum("walpost_delivery_seconds_sum", &[]))
+    });
+    // The estimate of the server's clock is not exact.
+    let most = OLD * before_old.elapsed().as_secs_f64()
+        + FRESH * (before_fresh.elapsed().as_secs_f64() + 0.3);
+    assert!((OLD * 1.2..most).contains(&seconds), "{seconds} of {most}");
+    walpost.stop();
+}
