@@ -21,18 +21,18 @@ pub(crate) fn lasting(seconds: f64) -> String {
     duration(seconds.max(0.0).floor()).replace(".0 s", " s")
 }
 
-/// Formats a size in decimal units, such as `12 kB` or `1.2 GB`.
+/// Formats a size, such as `12 kB` or `1.2 GB`. As in the settings of Postgres, the factor between units is 1024.
 #[allow(clippy::cast_precision_loss, reason = "two digits are shown")]
 pub(crate) fn bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut units = ["kB", "MB", "GB", "TB", "PB"].into_iter();
-    if bytes < 1000 {
+    if bytes < 1024 {
         return format!("{bytes} B");
     }
     let mut unit = "B";
-    while value >= 999.5 {
+    while value >= 1023.5 {
         let Some(next) = units.next() else { break };
-        value /= 1000.0;
+        value /= 1024.0;
         unit = next;
     }
     if value < 9.95 {
@@ -101,8 +101,9 @@ mod tests {
         let durations = [0.04, 9.96, 61.0, 3600.0, 12_000.0, 180_000.0].map(duration);
         assert_eq!(durations, ["0 s", "9 s", "1 min", "60 min", "3 h", "2 d"]);
         assert_eq!([4.9, 42.2].map(lasting), ["4 s", "42 s"]);
-        let sizes = [999, 1_000, 12_345, 999_700, 1_234_567_890].map(bytes);
-        assert_eq!(sizes, ["999 B", "1.0 kB", "12 kB", "1.0 MB", "1.2 GB"]);
+        let sizes = [1023, 1024, 12_345, 1_048_500, 1000 << 20, 50 << 30].map(bytes);
+        let expected = ["1023 B", "1.0 kB", "12 kB", "1.0 MB", "1000 MB", "50 GB"];
+        assert_eq!(sizes, expected);
         assert_eq!(
             [0, 999, 1_000, 1_234_567].map(count),
             ["0", "999", "1,000", "1,234,567"]

@@ -16,7 +16,8 @@ const COUNTS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6)];
 const RATE: Scale = Scale(COUNTS, 1.0);
 const RECORDS: Scale = Scale(COUNTS, 100.0);
 const SECONDS: Scale = Scale(&[(" s", 1.0), (" min", 60.0), (" h", 3600.0)], 2.0);
-const BYTES: Scale = Scale(&[(" kB", 1e3), (" MB", 1e6), (" GB", 1e9)], 1e5);
+const KB: f64 = 1024.0;
+const BYTES: Scale = Scale(&[(" kB", KB), (" MB", KB * KB), (" GB", KB * KB * KB)], 100.0 * KB);
 
 #[derive(Debug)]
 pub(super) struct Chart {
@@ -190,7 +191,7 @@ mod tests {
             (&SECONDS, 0.31, "2 s, 1 s, 0; 0.3 s"),
             (&SECONDS, 95.0, "100 s, 50 s, 0; 95 s"),
             (&SECONDS, 1000.0, "20 min, 10 min, 0; 17 min"),
-            (&BYTES, 5.2e9, "6 GB, 3 GB, 0; 5.2 GB"),
+            (&BYTES, 50.0 * KB * KB * KB, "60 GB, 30 GB, 0; 50 GB"),
         ] {
             let chart = Chart::new(("", ""), &[Some(peak)], 30.0, scale);
             let labels = format!("{}; {}", chart.ticks.join(", "), chart.peak.unwrap());

@@ -351,7 +351,7 @@ mod tests {
         let mut status = working(Direction::Source);
         let slot = status.source.slot.as_mut().unwrap();
         slot.retained_bytes = Some(12_000);
-        slot.limit_bytes = Some(4_000_000_000);
+        slot.limit_bytes = Some(4 << 30);
         slot.seconds_to_limit = Some(600);
         status.source.figures.has_wal_limit = Some(false);
         assert_eq!(shown(&status, "Retained WAL"), ["12 kB", "no limit"]);
