@@ -83,6 +83,42 @@ fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
     promtool(&["test", "rules", file.to_str().unwrap()], Stdio::null());
 }
 
+#[test]
+fn the_dashboard_counts_an_event_once_and_explains_each_empty_panel() {
+    let dashboard = fs::read_to_string(published("grafana.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let panels = panels(&dashboard);
+    for panel in panels.iter().filter(|panel| panel["type"] != "row") {
+        let defaults = &panel["fieldConfig"]["defaults"];
+        assert!(defaults["noValue"].is_string(), "{}", panel["title"]);
+        assert!(defaults["custom"]["stacking"].is_null(), "{}", panel["title"]);
+    }
+    let case = |title: &str, target: usize, samples: Value| {
+        let panel = panels.iter().find(|panel| panel["title"] == title).unwrap();
+        let query = filled_in(&panel["targets"][target], "5m");
+        json!({"expr": format!("round({query})"), "eval_time": "10m", "exp_samples": samples})
+    };
+    let tests = json!({"tests": [{
+        "interval": "1m",
+        "input_series": [
+            {"series": r#"walpost_events_total{connector="source",topic="t"}"#, "values": "0+120x10"},
+            {"series": r#"walpost_events_total{connector="sink",topic="t"}"#, "values": "0+60x10"},
+            {"series": r#"walpost_duplicate_events_total{connector="sink"}"#, "values": "0x10"},
+        ],
+        "promql_expr_test": [
+            case("Events", 0, json!([{"labels": "{}", "value": 2}])),
+            case("Events", 1, json!([{"labels": "{}", "value": 1}])),
+            case("Events by topic", 0, json!([
+                {"labels": r#"{connector="source",topic="t"}"#, "value": 2},
+                {"labels": r#"{connector="sink",topic="t"}"#, "value": 1},
+            ])),
+        ],
+    }]});
+    let file = crate::support::cleanup::folder("dashboard").join("test.yaml");
+    fs::write(&file, tests.to_string()).unwrap();
+    promtool(&["test", "rules", file.to_str().unwrap()], Stdio::null());
+}
+
 /// A source of change events, and the relay that keeps its incremental initial snapshot unfinished.
 fn loading_source(scene: &mut Scene) -> (Connector, Relay) {
     scene.sql(crate::changes::ORDERS);
@@ -221,24 +257,33 @@ impl Everything {
     }
 }
 
-/// Every query of a board, its variables included, with the variables filled in.
-fn queries(board: &Value) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    let panels = board["panels"].as_array().unwrap().iter();
-    // A collapsed row contains its panels.
-    let folded = panels
-        .clone()
-        .flat_map(|row| row["panels"].as_array().into_iter().flatten());
-    let panels = panels.chain(folded);
-    for target in panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten()) {
-        let query = target["expr"].as_str().unwrap();
-        let query = query
-            .replace("$__rate_interval", "5s")
-            .replace("$connector", ".+");
-        assert!(!query.contains('$'), "{query}");
-        found.insert(query);
+/// Includes the panels of collapsed rows, which contain them.
+fn panels(board: &Value) -> Vec<&Value> {
+    let mut found = Vec::new();
+    for panel in board["panels"].as_array().unwrap() {
+        found.push(panel);
+        found.extend(panel["panels"].as_array().into_iter().flatten());
     }
     found
+}
+
+/// The query of a panel's `target`, with the variables filled in.
+fn filled_in(target: &Value, rate_interval: &str) -> String {
+    let query = target["expr"]
+        .as_str()
+        .unwrap()
+        .replace("$__rate_interval", rate_interval)
+        .replace("$connector", ".+");
+    assert!(!query.contains('$'), "{query}");
+    query
+}
+
+fn queries(board: &Value) -> BTreeSet<String> {
+    panels(board)
+        .into_iter()
+        .flat_map(|panel| panel["targets"].as_array().into_iter().flatten())
+        .map(|target| filled_in(target, "5s"))
+        .collect()
 }
 
 /// The selectors of a query: a metric's name, and its labels if it has any.
