@@ -1,7 +1,8 @@
 //! What was done with dead letters: one record an action, in the audit topic.
 //!
 //! The members of an audit record are `action` (`replayed`, `discarded`, `hold` or `released`), `letter` (the id of
-//! the dead-letter record), `event_id`, `table`, `lsn`, `aggregate`, `outcome` (the topic), `by` and `time_ms`.
+//! the dead-letter record), `event_id`, `table`, `lsn`, `aggregate`, `outcome` (the topic), `published_bytes`, `by` and
+//! `time_ms`.
 
 use std::borrow::Cow;
 
@@ -62,6 +63,8 @@ pub(crate) struct Audit {
     pub(crate) aggregate: Option<Vec<u8>>,
     /// What came of it, for people: the topic it was published to.
     pub(crate) outcome: Option<String>,
+    /// The size of the record that a source's replay has published, if it has published one.
+    pub(crate) published_bytes: Option<u64>,
     /// Who did it: a user of the operating system, or the connector itself.
     pub(crate) by: String,
     /// When, milliseconds since the Unix epoch.
@@ -80,6 +83,7 @@ impl Audit {
             lsn: Some(letter.lsn.to_string()),
             aggregate: letter.aggregate.clone(),
             outcome: None,
+            published_bytes: None,
             by: by.to_owned(),
             time_ms,
         }
@@ -102,6 +106,7 @@ impl Audit {
             lsn: None,
             aggregate: Some(aggregate.to_vec()),
             outcome: None,
+            published_bytes: None,
             by: by.to_owned(),
             time_ms,
         }
@@ -130,6 +135,7 @@ impl Audit {
             "lsn": self.lsn,
             "aggregate": bytes(self.aggregate.as_deref()),
             "outcome": self.outcome,
+            "published_bytes": self.published_bytes,
             "by": self.by,
             "time_ms": self.time_ms,
         })
@@ -168,6 +174,7 @@ impl Audit {
             lsn: text("lsn"),
             aggregate: unbytes(&document["aggregate"], "aggregate")?,
             outcome: text("outcome"),
+            published_bytes: document["published_bytes"].as_u64(),
             by: text("by").unwrap_or_default(),
             time_ms: document["time_ms"].as_i64().unwrap_or_default(),
         })

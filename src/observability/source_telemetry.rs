@@ -12,6 +12,7 @@ use super::status::lasting::{self, ListedLosses};
 use super::status::marking::MarkProgress;
 use super::status::marks::MarkStatus;
 use super::status::proof::{PossibleLossReport, VerificationReport};
+use super::status::role::SlotRole;
 use super::status::source::SourceFigures;
 use super::telemetry::Telemetry;
 use crate::common::diagnostic::Diagnostic;
@@ -181,6 +182,14 @@ impl Telemetry {
     /// Reports how many events of the dead-letter topic were replayed, and how many are pending or were discarded.
     pub(crate) fn dead_letter_outcomes(&self, outcomes: DeadLetterOutcomes) {
         self.reporter.source.comparisons.lock().dead_letters = outcomes;
+    }
+
+    /// Counts an event that a replay has published to `topic`. A standby leaves it to the active process.
+    pub(crate) fn replayed(&self, topic: &str, bytes: u64) {
+        let role = SlotRole::of(self.reporter.board.lock().current_state());
+        if role != SlotRole::Standby {
+            self.topic(topic).add_without_progress(bytes);
+        }
     }
 
     pub(crate) fn loss_causes(&self, causes: Vec<PossibleLossReport>) {

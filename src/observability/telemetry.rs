@@ -331,6 +331,11 @@ impl TopicCounter {
         {
             return self.add(1, bytes);
         }
+        self.add_without_progress(bytes);
+    }
+
+    /// Counts a record that is no evidence that the connector's own events are delivered.
+    pub(super) fn add_without_progress(&self, bytes: u64) {
         self.totals.events.fetch_add(1, Ordering::Relaxed);
         self.totals.bytes.fetch_add(bytes, Ordering::Relaxed);
     }

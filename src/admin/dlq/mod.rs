@@ -5,6 +5,7 @@ mod filter;
 mod monitor;
 mod repeats;
 mod replay;
+mod replay_counter;
 mod sink;
 mod source;
 mod turn;

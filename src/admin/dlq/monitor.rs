@@ -19,11 +19,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::info;
 
+use super::replay_counter::ReplayCounter;
 use super::source::write_checkpoint;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::config::{Connector, DeadLetters, Definition, Worker};
-use crate::deadletter::{Action, LetterCheckpoint, LetterTally, Log, loss_warning};
+use crate::deadletter::{Action, Audit, LetterCheckpoint, LetterTally, Log, loss_warning};
 use crate::kafka::{Offsets, ScanStart, ScannedPartition};
 use crate::observability::{DeadLetterOutcomes, Telemetry};
 use crate::offset::PossibleLosses;
@@ -74,6 +75,7 @@ impl Monitor {
             losses: losses.clone(),
             cancel: cancel.clone(),
             seen: Seen::default(),
+            replay_counter: ReplayCounter::new(telemetry),
             no_checkpoint_until: Instant::now(),
         };
         let thread =
@@ -96,6 +98,7 @@ struct Counter {
     /// Ends a scan, which blocks the thread.
     cancel: CancellationToken,
     seen: Seen,
+    replay_counter: ReplayCounter,
     /// An attempt that fails may have read both topics in full.
     no_checkpoint_until: Instant,
 }
@@ -228,7 +231,13 @@ impl Counter {
         let start = ScanStart::Offsets(seen.next.clone());
         let cancel = self.cancel.child_token();
         let scanned = reader.scan(&intact, &start, &cancel, |record| {
-            seen.read(record, record.topic() == topic, log, &self.connector);
+            if record.topic() == topic {
+                seen.read_letter(record, log, &self.connector);
+            } else if let Some(audit) = seen.read_audit(record, log, &self.connector) {
+                let topic_id = seen.topic_ids.get(record.topic()).copied();
+                self.replay_counter
+                    .count(&audit, topic_id, record.partition(), record.offset());
+            }
             if seen.is_full() {
                 cancel.cancel();
             }
@@ -296,33 +305,43 @@ impl Seen {
         seen
     }
 
-    fn read(&mut self, record: &BorrowedMessage<'_>, is_letter: bool, log: &Log, of: &Connector) {
-        let partition = record.partition();
-        let offset = record.offset();
-        // A scan that fails continues from here.
-        self.next
-            .insert((record.topic().to_owned(), partition), offset + 1);
-        self.audit_records += usize::from(!is_letter);
-        let is_sink = matches!(of, Connector::Sink(_));
-        if is_letter {
-            let id = if is_sink {
-                sink::decode_letter(record, of.name()).map(|(id, _)| id)
-            } else {
-                log.decode(record).map(|(id, _)| id)
-            };
-            if let Ok(id) = id {
-                self.tally.ledger.add(id, partition, offset);
-            }
-        } else if let Some(audit) = log.audit(record.payload()) {
-            self.tally.add_audit(&audit);
-            if is_sink
-                && audit.action == Action::Replayed
-                && audit.letter.is_some()
-                && let Some(event) = audit.event_id
-            {
-                self.replays.entry(event).or_insert(audit.time_ms);
-            }
+    /// A scan that fails continues after `record`.
+    fn pass(&mut self, record: &BorrowedMessage<'_>) {
+        let partition = (record.topic().to_owned(), record.partition());
+        self.next.insert(partition, record.offset() + 1);
+    }
+
+    fn read_letter(&mut self, record: &BorrowedMessage<'_>, log: &Log, of: &Connector) {
+        self.pass(record);
+        let id = if matches!(of, Connector::Sink(_)) {
+            sink::decode_letter(record, of.name()).map(|(id, _)| id)
+        } else {
+            log.decode(record).map(|(id, _)| id)
+        };
+        if let Ok(id) = id {
+            self.tally.ledger.add(id, record.partition(), record.offset());
         }
+    }
+
+    /// Returns the audit record if it is one of the connector's.
+    fn read_audit(
+        &mut self,
+        record: &BorrowedMessage<'_>,
+        log: &Log,
+        of: &Connector,
+    ) -> Option<Audit> {
+        self.pass(record);
+        self.audit_records += 1;
+        let audit = log.audit(record.payload())?;
+        self.tally.add_audit(&audit);
+        if matches!(of, Connector::Sink(_))
+            && audit.action == Action::Replayed
+            && audit.letter.is_some()
+            && let Some(event) = &audit.event_id
+        {
+            self.replays.entry(event.clone()).or_insert(audit.time_ms);
+        }
+        Some(audit)
     }
 
     fn is_full(&self) -> bool {

@@ -253,6 +253,7 @@ impl<'c> Replay<'c> {
                         _ => Err(failure),
                     };
                 }
+                audit.published_bytes = Some(record.size() as u64);
                 self.repeats
                     .on_published(&self.session, letter, &record)
                     .await;

@@ -374,6 +374,7 @@ fn audit(
         lsn: None,
         aggregate: letter.record.key().map(<[u8]>::to_vec),
         outcome: None,
+        published_bytes: None,
         by: by.0.to_owned(),
         time_ms: by.1,
     }
