@@ -16,7 +16,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
-use crate::config::{SourceConnector, Worker};
+use crate::config::{SourceConnector, Worker, poison_advice};
 use crate::kafka::{Inspector, Leaders, MISSING_KEY_ADVICE};
 use crate::producer::{BatchSize, RecordLimits, producer_options};
 use crate::records::{PoisonCause, route_table};
@@ -147,43 +147,29 @@ impl Backlog {
             None if is_change => "a change event".to_owned(),
             None => "an event without a readable id".to_owned(),
         };
-        let (effect, alternative) =
-            match (connector.errors.tolerate, connector.errors.letters_in_use()) {
-                (_, Some(letters)) => (format!("it will go to topic {:?}", letters.topic), None),
-                (true, None) if is_change => {
-                    ("errors.tolerance=all will skip it".to_owned(), Some(""))
-                }
-                (true, None) => (
-                    "errors.tolerance=all will skip it".to_owned(),
-                    Some(", or set errors.deadletterqueue.topic.name to keep the event"),
-                ),
-                (false, None) if is_change => (
-                    "the connector stops there".to_owned(),
-                    Some(", or skip it with errors.tolerance=all"),
-                ),
-                (false, None) => (
-                    "the connector stops there".to_owned(),
-                    Some(", or set errors.tolerance=all and errors.deadletterqueue.topic.name"),
-                ),
-            };
-        let fix = if self.is_snapshot {
-            "Fix the cause, correct the row, or delete the row and lose its event"
+        let summary = |effect: &str| format!("{event} is poison ({}), and {effect}", reason.summary);
+        let row = if self.is_snapshot {
+            "You can also correct the row, or delete the row and lose its event."
         } else {
-            "The event is in the WAL, so changing its row does not help. Fix the cause"
+            "The event is in the WAL, so changing its row does not help."
         };
-        let mut message = Diagnostic::new(format!(
-            "{event} is poison ({}), and {effect}",
-            reason.summary
-        ));
         if !connector.errors.tolerate {
-            message.details.clone_from(&reason.details);
-            message.steps.clone_from(&reason.steps);
-            message.page.clone_from(&reason.page);
+            let mut stop = reason.clone().detail(row);
+            stop.summary = summary("the connector stops there");
+            let stop = Failure::of(Class::Poison, stop);
+            return Some(poison_advice::explain_for_source(connector, &stop));
         }
-        message
-            .details
-            .extend(alternative.map(|alternative| format!("{fix}{alternative}.")));
-        Some(message)
+        if let Some(letters) = connector.errors.letters_in_use() {
+            return Some(summary(&format!("it will go to topic {:?}", letters.topic)).into());
+        }
+        let remedy = if is_change {
+            "Fix the cause before you start the connector."
+        } else {
+            "Fix the cause before you start the connector, or set errors.deadletterqueue.topic.name to keep \
+             the event."
+        };
+        let skipped = Diagnostic::new(summary("errors.tolerance=all will skip it"));
+        Some(skipped.detail(remedy).detail(row))
     }
 }
 

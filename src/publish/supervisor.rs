@@ -346,24 +346,10 @@ async fn report_stopped(context: &mut Context) {
 
 /// Reports the connector as failed and returns `failure`.
 fn give_up(context: &Context, failure: Failure) -> Failure {
-    let errors = &context.connector.errors;
-    let text = match context.connector.change_events {
-        None => poison_advice::explain(errors, &context.connector.name, &failure),
-        Some(_) if failure.class() == Class::Poison && !failure.is_caused_by_config() => {
-            let mut message = failure.diagnostic();
-            if failure.is_about_missing_key() {
-                message.summary += MISSING_KEY_ADVICE;
-            }
-            if !errors.tolerate && message.steps.is_empty() && failure.topic().is_none() {
-                message.steps.push(poison_advice::skip_row());
-            }
-            message.detail(
-                "With change events, errors.tolerance=all skips a row only if walpost finds the fault before \
-                 sending it: a failed conversion, or a violation of the topic's settings.",
-            )
-        }
-        Some(_) => failure.diagnostic(),
-    };
+    let mut text = poison_advice::explain_for_source(&context.connector, &failure);
+    if context.connector.change_events.is_some() && failure.is_about_missing_key() {
+        text.summary += MISSING_KEY_ADVICE;
+    }
     context
         .telemetry
         .failed(failure.code(), failure.class(), text);

@@ -173,7 +173,7 @@ pub(crate) async fn run(
             telemetry.failed(
                 failure.code(),
                 failure.class(),
-                poison_advice::explain(&connector.errors, &connector.name, failure),
+                poison_advice::explain_for_sink(&connector, failure),
             );
         }
     }

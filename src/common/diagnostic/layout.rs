@@ -58,7 +58,13 @@ impl Layout {
         for detail in &diagnostic.details {
             text += &self.paragraph(indent + INDENT, detail);
         }
+        if let Some(remedy) = diagnostic.remedy() {
+            text += &self.paragraph(indent + INDENT, remedy);
+        }
         text += &self.steps(indent + INDENT, &diagnostic.steps);
+        if let Some(last_resort) = diagnostic.last_resort() {
+            text += &self.paragraph(indent + INDENT, last_resort);
+        }
         if let Some(page) = &diagnostic.page {
             text += &self.paragraph(indent + INDENT, &format!("See {page}"));
         }

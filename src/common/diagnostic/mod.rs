@@ -31,6 +31,17 @@ pub(crate) struct Diagnostic {
     pub(crate) steps: Vec<Step>,
     /// The page of the manual that has other remedies, such as `docs/recovery.md`.
     pub(crate) page: Option<String>,
+    /// In a box, because few messages have it, and results have room for a message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) choices: Option<Box<Choices>>,
+}
+
+/// The sentences around the steps of a problem that has a remedy and a last resort.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Choices {
+    before_steps: Option<String>,
+    after_steps: Option<String>,
 }
 
 impl Diagnostic {
@@ -66,6 +77,28 @@ impl Diagnostic {
         self
     }
 
+    /// Adds a sentence with a remedy that has nothing to paste. It precedes the steps, which are then the last resort.
+    #[must_use]
+    pub(crate) fn with_remedy(mut self, sentence: impl Into<String>) -> Self {
+        self.choices.get_or_insert_default().before_steps = Some(sentence.into());
+        self
+    }
+
+    /// Adds sentences that follow the steps, for the case that the remedy is impossible.
+    #[must_use]
+    pub(crate) fn with_last_resort(mut self, sentences: impl Into<String>) -> Self {
+        self.choices.get_or_insert_default().after_steps = Some(sentences.into());
+        self
+    }
+
+    pub(crate) fn remedy(&self) -> Option<&str> {
+        self.choices.as_ref()?.before_steps.as_deref()
+    }
+
+    pub(crate) fn last_resort(&self) -> Option<&str> {
+        self.choices.as_ref()?.after_steps.as_deref()
+    }
+
     /// Puts the operation or object in which the problem arose in front of the summary.
     #[must_use]
     pub(crate) fn within(mut self, place: &str) -> Self {
@@ -82,6 +115,7 @@ impl Diagnostic {
         merged.steps.retain(|step| !self.steps.contains(step));
         merged.steps.extend(self.steps);
         merged.page = self.page.or(merged.page);
+        merged.choices = self.choices.or(merged.choices);
         merged
     }
 
@@ -105,6 +139,10 @@ impl Diagnostic {
     pub(crate) fn rewrite(&mut self, rewrite: impl Fn(&str) -> String) {
         let mut texts = vec![&mut self.summary];
         texts.extend(&mut self.details);
+        if let Some(choices) = self.choices.as_deref_mut() {
+            texts.extend(&mut choices.before_steps);
+            texts.extend(&mut choices.after_steps);
+        }
         for step in &mut self.steps {
             texts.extend([&mut step.instruction, &mut step.text]);
             if let Some(setting) = &mut step.setting {
@@ -128,7 +166,7 @@ impl Diagnostic {
 
     /// Whether there is more to it than the summary.
     pub(crate) fn has_parts(&self) -> bool {
-        !self.details.is_empty() || !self.steps.is_empty() || self.page.is_some()
+        !self.details.is_empty() || !self.steps.is_empty() || self.page.is_some() || self.choices.is_some()
     }
 
     /// This value for the `message` field of `warn!`, `error!` or `note!`. A log gets one line from it, and a command
@@ -166,8 +204,14 @@ impl fmt::Display for Diagnostic {
         for detail in &self.details {
             write!(f, " {detail}")?;
         }
+        if let Some(remedy) = self.remedy() {
+            write!(f, " {remedy}")?;
+        }
         if !self.steps.is_empty() {
             write!(f, " {}", Step::in_one_line(&self.steps))?;
+        }
+        if let Some(last_resort) = self.last_resort() {
+            write!(f, " {last_resort}")?;
         }
         if let Some(page) = &self.page {
             write!(f, " See {page}")?;

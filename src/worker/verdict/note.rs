@@ -112,7 +112,17 @@ impl ProblemNote {
         } else {
             String::new()
         };
-        if has_setting && seen.is_from_file {
+        let cause = self.cause_parts.as_ref();
+        if has_failed && let Some(remedy) = cause.and_then(Diagnostic::remedy) {
+            // The cause's steps are only the last resort. Each of their settings restarts a connector of a cluster.
+            let mut restart = Step::walpost(remedy.trim_end_matches('.'), &["restart"]).manual();
+            restart.complete(&seen.files);
+            self.steps.retain(|step| step.text != restart.text);
+            self.steps.insert(0, restart);
+            if seen.is_from_file {
+                prose.closing = Some(FILE_ADVICE.to_owned());
+            }
+        } else if has_setting && seen.is_from_file {
             match self.steps.iter_mut().find(|step| step.needs_stream) {
                 Some(step) => step.instruction = format!("{RESTART_PROCESS} {}", step.instruction),
                 None => prose.closing = Some(RESTART_PROCESS.to_owned()),
@@ -135,6 +145,12 @@ impl ProblemNote {
             let position = self.steps.iter().position(|step| step.needs_stream);
             self.steps
                 .insert(position.unwrap_or(self.steps.len()), restart);
+        }
+        if let Some(last_resort) = cause.and_then(Diagnostic::last_resort) {
+            prose.closing = Some(match prose.closing.take() {
+                Some(closing) => format!("{closing} {last_resort}"),
+                None => last_resort.to_owned(),
+            });
         }
         self.with_composed_remedy()
     }

@@ -70,6 +70,27 @@ fn a_failure_has_the_steps_of_its_cause_and_then_a_restart() {
 }
 
 #[test]
+fn the_remedy_and_its_restart_precede_the_last_resort() {
+    let in_words = Diagnostic::new("poison")
+        .with_remedy("Fix it, then restart.")
+        .step(Step::setting("Or skip it", "a", "b"));
+    let note = note_of_failure(in_words.clone(), true);
+    let start = "Fix it, then restart: `walpost restart -w w orders`. Or skip it: `a=b`.";
+    assert!(note.remedy.starts_with(start), "{note:?}");
+    let note = note_of_failure(in_words, false);
+    assert_eq!(texts(&note), ["walpost restart -w w 'a b.json'", "a=b"]);
+    assert_eq!(note.closing(), Some(super::FILE_ADVICE));
+
+    let with_step = Diagnostic::new("poison")
+        .step(Step::command("Raise it", &["raise"]))
+        .with_last_resort("Or skip it.");
+    let note = note_of_failure(with_step, true);
+    assert_eq!(texts(&note), ["raise", "walpost restart -w w orders"]);
+    assert!(note.details().is_empty());
+    assert_eq!(note.closing(), Some("Or skip it."));
+}
+
+#[test]
 fn a_setting_in_a_file_needs_a_restart_of_the_process() {
     let cause = Diagnostic::new("no slot").step(Step::setting("Allow it", "a", "b"));
     let note = note_of_failure(cause.clone(), false);

@@ -40,11 +40,15 @@ fn the_verdict_says_that_an_edited_file_needs_a_new_process() {
     insert(&mut scene, "outbox", "after");
 
     let (_, next_step) = problem(&mut walpost, "not a valid topic name");
+    let (remedy, last_resort) = next_step
+        .split_once("If the cause cannot be fixed")
+        .unwrap();
     assert!(
-        next_step.starts_with("If the cause cannot be fixed")
-            && next_step.contains(".dead-letters`")
-            && next_step.contains("`errors.tolerance=all`")
-            && !next_step.contains("walpost restart"),
+        remedy.starts_with("Fix the setting")
+            && remedy.contains(" restart ")
+            && remedy.contains(&paths[0].display().to_string())
+            && last_resort.contains(".dead-letters`")
+            && last_resort.contains("`errors.tolerance=all`"),
         "{next_step}"
     );
     assert!(next_step.contains("restart the process"), "{next_step}");

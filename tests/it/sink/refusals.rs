@@ -65,6 +65,8 @@ fn a_poison_event_stops_the_sink_behind_those_before_it() {
             "partition 0, offset 4",
             "known",
             "23514",
+            "Fix the constraint, statement or setting that rejects the event, then restart the connector. \
+             If the cause cannot be fixed",
             ".dead-letters`. Keep this setting afterwards.",
             "`errors.tolerance=all`",
         ],
