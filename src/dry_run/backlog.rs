@@ -290,8 +290,9 @@ impl Scan {
                 Prediction::Poison(poison) | Prediction::Rejected(poison) => {
                     let table = poison.table.as_ref().filter(|_| poison.event_id.is_none());
                     let table = table.map_or(String::new(), |table| format!("table {table}, "));
-                    let reason = table + &poison_reason(&poison);
-                    (poison.event_id, Some(reason.into()))
+                    let reason = Diagnostic::new(table + &poison_reason(&poison))
+                        .steps(poison.remedy.map(|step| *step));
+                    (poison.event_id, Some(reason))
                 }
                 Prediction::Filtered(id) => (id, None),
                 Prediction::Unread(_) | Prediction::Omitted(_) | Prediction::Skipped => continue,

@@ -231,7 +231,8 @@ impl BoundTable {
     pub(super) fn poison(&self, problem: RowProblem, row: Option<Tuple<'_>>, lsn: Lsn) -> Poison {
         Poison {
             cause: problem.cause,
-            reason: problem.reason,
+            reason: problem.reason.into(),
+            remedy: problem.remedy,
             event_id: row.and_then(|row| self.event_id(row)),
             table: Some(self.table.name.clone()),
             column: problem.column.map(String::from),

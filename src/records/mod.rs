@@ -525,7 +525,8 @@ impl RecordBuilder {
         };
         let poison = |problem: RowProblem| Poison {
             cause: problem.cause,
-            reason: problem.reason,
+            reason: problem.reason.into(),
+            remedy: problem.remedy,
             event_id: None,
             table: None,
             column: problem.column.map(String::from),
@@ -645,6 +646,7 @@ fn undescribed(change: &Change<'_>) -> Poison {
         event_id: None,
         table: Some(format!("{}.{}", relation.schema, relation.table)),
         column: None,
+        remedy: None,
         lsn: change.lsn,
     }
 }

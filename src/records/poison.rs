@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 
@@ -12,6 +13,8 @@ pub(crate) struct Poison {
     pub(crate) cause: PoisonCause,
     /// What is wrong, and what to do.
     pub(crate) reason: String,
+    /// The step with which the event can be published, if there is one to paste.
+    pub(crate) remedy: Option<Box<Step>>,
     /// Event id, where the event has one that can be read.
     pub(crate) event_id: Option<String>,
     /// `schema.table`; `None` for a logical message.
@@ -53,6 +56,6 @@ impl std::error::Error for Poison {}
 
 impl From<Poison> for Failure {
     fn from(poison: Poison) -> Self {
-        Failure::new(Class::Poison, poison.to_string())
+        Failure::new(Class::Poison, poison.to_string()).steps(poison.remedy.map(|step| *step))
     }
 }

@@ -2,14 +2,16 @@
 
 use super::PoisonCause;
 use super::convert::avro::WriteError;
+use crate::common::diagnostic::Step;
 
 /// A reason, and the column it lies in. Never quotes a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RowProblem {
     pub(super) cause: PoisonCause,
-    pub(super) reason: String,
-    /// Smaller than a `String`, because the result of every column has room for a problem.
+    /// These are boxes, because the result of every column has room for a problem.
+    pub(super) reason: Box<str>,
     pub(super) column: Option<Box<str>>,
+    pub(super) remedy: Option<Box<Step>>,
 }
 
 impl RowProblem {
@@ -17,8 +19,9 @@ impl RowProblem {
     pub(super) fn new(reason: impl Into<String>) -> Self {
         Self {
             cause: PoisonCause::Unpublishable,
-            reason: reason.into(),
+            reason: reason.into().into_boxed_str(),
             column: None,
+            remedy: None,
         }
     }
 
@@ -26,16 +29,18 @@ impl RowProblem {
     pub(super) fn column(column: &str, reason: impl Into<String>) -> Self {
         Self {
             cause: PoisonCause::Unpublishable,
-            reason: reason.into(),
+            reason: reason.into().into_boxed_str(),
             column: Some(column.into()),
+            remedy: None,
         }
     }
 
     pub(super) fn of_avro(error: WriteError) -> Self {
         Self {
             cause: error.cause,
-            reason: error.reason,
+            reason: error.reason.into_boxed_str(),
             column: None,
+            remedy: None,
         }
     }
 }

@@ -44,6 +44,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
         placements,
         headers_column: view.optional("table.field.event.headers"),
         ignore_missing,
+        missing_property: view.full("table.field.additional.missing"),
         tombstone_on_empty: view.flag("route.tombstone.on.empty.payload"),
         null_to_default: view.flag("replace.null.with.default"),
         invalid_op: match view.choice("table.op.invalid.behavior") {

@@ -192,6 +192,8 @@ pub(crate) struct Router {
     pub(crate) headers_column: Option<String>,
     /// `table.field.additional.missing` is `ignore`.
     pub(crate) ignore_missing: bool,
+    /// The name of that option with the router's prefix.
+    pub(crate) missing_property: String,
     /// `route.tombstone.on.empty.payload`.
     pub(crate) tombstone_on_empty: bool,
     /// `replace.null.with.default`.

@@ -75,9 +75,13 @@ impl UnusableColumns {
 
     /// The error for `poison`, with a configuration error as its cause if its column is unusable. Its class is
     /// poison either way, so that the next start resumes at this row even within a transaction.
-    pub(super) fn failure(&self, item: &Item<'_>, poison: Poison) -> Failure {
+    pub(super) fn failure(&self, item: &Item<'_>, mut poison: Poison) -> Failure {
         match self.fault(item, &poison) {
-            Some(fault) => Failure::from(poison).caused_by(fault.failure()),
+            Some(fault) => {
+                // That remedy is for a row that is older than its column, and would drop this row's value.
+                poison.remedy = None;
+                Failure::from(poison).caused_by(fault.failure())
+            }
             None => poison.into(),
         }
     }

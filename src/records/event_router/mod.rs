@@ -24,6 +24,7 @@ use super::topic::TopicCache;
 use super::value::{Struct, Value};
 use super::{Dropped, Replaced, document, expand};
 use crate::avro::Side;
+use crate::common::diagnostic::Step;
 use crate::config::{InvalidOp, Place, Router};
 use envelope::{Envelopes, Members};
 pub(crate) use id_header::id_header;
@@ -368,11 +369,29 @@ pub(super) fn require(at: Option<usize>, name: &str, what: &str) -> Result<usize
         RowProblem::column(
             name,
             format!(
-                "the event has no such column, which is its {what}; check the router's options, \
-                 the column's type and the publication's column list"
+                "the event has no such column, which is its {what}; the event may be older than the \
+                 column, and then needs the router's earlier options; otherwise check those options, the \
+                 column's type and the publication's column list"
             ),
         )
     })
+}
+
+/// The event lacks a `column` of `table.fields.additional.placement`.
+#[cold]
+fn missing_placement(options: &Router, column: &str) -> RowProblem {
+    let mut problem = RowProblem::column(
+        column,
+        "the event has no such column, which is its additional column; the event may be older than the \
+         column; otherwise check the router's options, the column's type and the publication's column list",
+    );
+    let step = Step::setting(
+        "If the event is older than the column, deliver it in order, without that value",
+        &options.missing_property,
+        "ignore",
+    );
+    problem.remedy = Some(Box::new(step.manual()));
+    problem
 }
 
 fn routing_value<'a>(
@@ -462,9 +481,7 @@ fn envelope<'a>(
             match at.and_then(|at| content.schema(at)) {
                 Some(schema) => fields.push((&placement.alias, schema)),
                 None if options.ignore_missing => {}
-                None => {
-                    require(None, &placement.column, "additional column")?;
-                }
+                None => return Err(missing_placement(options, &placement.column)),
             }
         }
         Ok((fields, routing_value(options, roles, content)?))
@@ -485,7 +502,19 @@ fn envelope<'a>(
         // Not remembered, because the events that fit the shallow form's envelope must keep it.
         envelope::build(layout()?, version.flatten())?
     } else {
-        state.envelopes.schema(&payload_schema, version, layout)?
+        let remembered = state.envelopes.schema(&payload_schema, version, &layout)?;
+        // An event that is older than one of the columns must not define the envelope of later events.
+        if options.ignore_missing
+            && version.is_none()
+            && members().any(|(placement, at)| {
+                at.is_some() && remembered.position(&placement.alias).is_none()
+            })
+        {
+            state.envelopes = Envelopes::default();
+            state.envelopes.schema(&payload_schema, version, &layout)?
+        } else {
+            remembered
+        }
     };
     let mut envelope = Struct::new(Arc::clone(&schema));
     envelope
@@ -502,7 +531,7 @@ fn envelope<'a>(
                 .put(&placement.alias, member)
                 .map_err(|_| does_not_fit(options, &placement.column))?;
         } else if !options.ignore_missing {
-            require(None, &placement.column, "additional column")?;
+            return Err(missing_placement(options, &placement.column));
         }
     }
     Ok(Part {
@@ -576,7 +605,7 @@ fn place<'a>(
         if at.is_none() && options.ignore_missing || placement.place == Place::Envelope {
             continue;
         }
-        let at = require(*at, &placement.column, "additional column")?;
+        let at = at.ok_or_else(|| missing_placement(options, &placement.column))?;
         if placement.place == Place::Header {
             headers.push((
                 Cow::Borrowed(&*placement.alias),

@@ -1,5 +1,7 @@
 //! Routing and format: what a consumer finds in the record.
 
+use crate::support::advice::{Step, exit_message, wait_for_disconnect};
+use crate::support::command::run_files;
 use crate::support::sources::{start, variant};
 use crate::support::{Connector, Scene, Walpost};
 
@@ -338,11 +340,22 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
         "insert into outbox (aggregatetype, aggregateid, payload, trace)
          values ('order', 'k', '{\"n\": 2}', 'abc')",
     );
-    let strict = scene
-        .connector()
-        .router("table.fields.additional.placement", "trace:header");
-    Walpost::start(&scene.worker(), &[&strict]).expect_exit(4, &["trace", "public.outbox"]);
-    let lenient = strict.router("table.field.additional.missing", "ignore");
+    let strict = scene.connector().router(
+        "table.fields.additional.placement",
+        "trace:header,trace:envelope",
+    );
+    let mut stopped = Walpost::start(&scene.worker(), &[&strict]);
+    stopped.expect_exit(4, &["trace", "public.outbox", "may be older than the column"]);
+    let steps = Step::logged_in(&exit_message(&mut stopped));
+    let [step] = steps.as_slice() else {
+        panic!("{steps:?}");
+    };
+    wait_for_disconnect(scene.client());
+    run_files(&["check"], &scene.worker(), &[&strict])
+        .expect(4)
+        .says(&["may be older than the column", &step.text]);
+    let (property, value) = step.text.split_once('=').unwrap();
+    let lenient = strict.set(property, value);
     let mut walpost = Walpost::start(&scene.worker(), &[&lenient]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
@@ -352,6 +365,8 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
         .map(|record| record.header("trace"))
         .collect();
     assert_eq!(traces, [None, Some("abc")]);
+    let newer = tail.exactly(2)[1].json().to_string();
+    assert!(newer.contains(r#""trace":"abc""#), "{newer}");
 }
 
 /// Tools tidy the outbox: a purge of it is no event, and must not hold the slot back.

@@ -174,6 +174,7 @@ impl Stage {
     fn new(place: String, state: &str, advice: &Diagnostic) -> Self {
         let mut sentences = vec![sentence(&advice.summary)];
         sentences.extend_from_slice(&advice.details);
+        sentences.extend(advice.remedy().map(str::to_owned));
         Self {
             place,
             state: state.replace('_', "-"),
