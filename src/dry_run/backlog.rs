@@ -147,7 +147,8 @@ impl Backlog {
             None if is_change => "a change event".to_owned(),
             None => "an event without a readable id".to_owned(),
         };
-        let summary = |effect: &str| format!("{event} is poison ({}), and {effect}", reason.summary);
+        let summary =
+            |effect: &str| format!("{event} is poison ({}), and {effect}", reason.summary);
         let row = if self.is_snapshot {
             "You can also correct the row, or delete the row and lose its event."
         } else {

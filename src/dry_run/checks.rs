@@ -116,7 +116,7 @@ impl RecordChecks {
             event_id: record.event_id(),
             table: None,
             column: None,
- remedy: None,
+            remedy: None,
             lsn: origin.lsn,
         }))
     }

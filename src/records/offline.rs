@@ -24,7 +24,7 @@ impl RecordBuilder {
                 event_id: record.event_id(),
                 table: pending.event.and_then(|event| event.table),
                 column: None,
- remedy: None,
+                remedy: None,
                 lsn: item.lsn(),
             }),
         }

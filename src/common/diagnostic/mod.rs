@@ -166,7 +166,10 @@ impl Diagnostic {
 
     /// Whether there is more to it than the summary.
     pub(crate) fn has_parts(&self) -> bool {
-        !self.details.is_empty() || !self.steps.is_empty() || self.page.is_some() || self.choices.is_some()
+        !self.details.is_empty()
+            || !self.steps.is_empty()
+            || self.page.is_some()
+            || self.choices.is_some()
     }
 
     /// This value for the `message` field of `warn!`, `error!` or `note!`. A log gets one line from it, and a command

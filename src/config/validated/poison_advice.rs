@@ -135,7 +135,10 @@ mod tests {
         let poison = Failure::poison("not a valid topic name");
         let topic = "errors.deadletterqueue.topic.name=my-shop.dead-letters";
         assert_eq!(steps(&[], &poison), [topic, "errors.tolerance=all"]);
-        assert_eq!(steps(&[(QUEUE, "letters")], &poison), ["errors.tolerance=all"]);
+        assert_eq!(
+            steps(&[(QUEUE, "letters")], &poison),
+            ["errors.tolerance=all"]
+        );
     }
 
     #[test]

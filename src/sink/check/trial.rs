@@ -50,8 +50,8 @@ pub(crate) async fn check_backlog(sink: &SinkConnector, checks: &mut Checks) {
             Outcome::not_checked(failure.diagnostic().within("the backlog"))
         }
         Err(failure) => {
-            let message = poison_advice::explain_for_sink(sink, &failure)
-                .within("the sink would stop");
+            let message =
+                poison_advice::explain_for_sink(sink, &failure).within("the sink would stop");
             Outcome::Failed(Failure::of(failure.class(), message).coded_like(&failure))
         }
     };

@@ -91,10 +91,14 @@ fn one_record_is_discarded_and_its_followers_are_replayed_in_order() {
     walpost.wait_log("released an aggregate");
     scene.event("planted-key", 4);
     assert_eq!(numbers(scene.tail("order").exactly(3)), [2, 3, 4]);
-    wait::until("the topic's figures include the replays", wait::SOON, || {
-        let status = walpost.get("/status").json();
-        status["connectors"][0]["topics"][scene.topic("order")]["events"] == 3
-    });
+    wait::until(
+        "the topic's figures include the replays",
+        wait::SOON,
+        || {
+            let status = walpost.get("/status").json();
+            status["connectors"][0]["topics"][scene.topic("order")]["events"] == 3
+        },
+    );
     walpost.stop();
 }
 

@@ -91,7 +91,11 @@ fn the_dashboard_counts_an_event_once_and_explains_each_empty_panel() {
     for panel in panels.iter().filter(|panel| panel["type"] != "row") {
         let defaults = &panel["fieldConfig"]["defaults"];
         assert!(defaults["noValue"].is_string(), "{}", panel["title"]);
-        assert!(defaults["custom"]["stacking"].is_null(), "{}", panel["title"]);
+        assert!(
+            defaults["custom"]["stacking"].is_null(),
+            "{}",
+            panel["title"]
+        );
     }
     let case = |title: &str, target: usize, samples: Value| {
         let panel = panels.iter().find(|panel| panel["title"] == title).unwrap();

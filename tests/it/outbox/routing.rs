@@ -345,7 +345,10 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
         "trace:header,trace:envelope",
     );
     let mut stopped = Walpost::start(&scene.worker(), &[&strict]);
-    stopped.expect_exit(4, &["trace", "public.outbox", "may be older than the column"]);
+    stopped.expect_exit(
+        4,
+        &["trace", "public.outbox", "may be older than the column"],
+    );
     let steps = Step::logged_in(&exit_message(&mut stopped));
     let [step] = steps.as_slice() else {
         panic!("{steps:?}");

@@ -17,7 +17,10 @@ const RATE: Scale = Scale(COUNTS, 1.0);
 const RECORDS: Scale = Scale(COUNTS, 100.0);
 const SECONDS: Scale = Scale(&[(" s", 1.0), (" min", 60.0), (" h", 3600.0)], 2.0);
 const KB: f64 = 1024.0;
-const BYTES: Scale = Scale(&[(" kB", KB), (" MB", KB * KB), (" GB", KB * KB * KB)], 100.0 * KB);
+const BYTES: Scale = Scale(
+    &[(" kB", KB), (" MB", KB * KB), (" GB", KB * KB * KB)],
+    100.0 * KB,
+);
 
 #[derive(Debug)]
 pub(super) struct Chart {
