@@ -19,7 +19,7 @@ use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::startup::table_wait::DroppedTables;
 use super::tasks::slot_monitor::{DropOutcome, SlotMonitor};
 use crate::common::control::{Control, SlotPermits};
-use crate::common::error::{Class, Failure, Restart};
+use crate::common::error::{Failure, Restart};
 use crate::common::log::{LogCode, error, warn};
 use crate::config::{Definition, OffsetStorage, SourceConnector, Worker, poison_advice};
 use crate::kafka::MISSING_KEY_ADVICE;

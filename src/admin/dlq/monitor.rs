@@ -319,7 +319,9 @@ impl Seen {
             log.decode(record).map(|(id, _)| id)
         };
         if let Ok(id) = id {
-            self.tally.ledger.add(id, record.partition(), record.offset());
+            self.tally
+                .ledger
+                .add(id, record.partition(), record.offset());
         }
     }
 
