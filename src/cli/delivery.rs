@@ -115,10 +115,10 @@ pub(crate) struct VerifyChanges {
     /// A JDBC sink may stop or empty its table. If the consumers were migrated too, use --dismiss instead.
     #[arg(long, requires = "repair")]
     pub(crate) delete_old_keys: bool,
-    /// Compare nothing, and clear the warnings that Kafka may lack rows, events or changes, and that topics
-    /// are outdated. With --table, clear only the warnings that those tables' topics are outdated.
-    /// After `offsets set`, snapshots may wait until you have checked that your masks and filters still
-    /// hide what they should. `--dismiss --table '.*'` confirms that they do.
+    /// Accept the topics as they are: clear every warning that Kafka may lack data or differs from the tables.
+    /// Nothing is compared or repaired. With --table, clear only the warnings about those tables' topics.
+    /// If walpost withholds snapshots after `offsets set`, check that your masks and filters still hide what
+    /// they should. Then allow the snapshots with `--dismiss --table '.*'`.
     #[arg(long, conflicts_with = "repair", help_heading = None)]
     pub(crate) dismiss: bool,
     /// The listener of the running walpost, for a repair and to clear its warning [default: `WALPOST_URL`,

@@ -38,7 +38,7 @@ const NEW_TOPIC: &str = "The remedy is a new topic and a snapshot. The present t
     creates its topics. See docs/change-events-tables.md#a-new-topic";
 const MOVES_WITHOUT_ROWS: &str = "its records move to the new topic too, but no incremental snapshot can publish its \
     existing rows there. To publish them, start once with snapshot.mode=always.";
-const REPAIRED_ROWS: &str = "a consumer can ignore a repair's records or count them twice; \
+const REPAIRED_ROWS: &str = "warning: a repair can mislead consumers that sum records or sort them by source.lsn; \
     see docs/change-events-consumers.md";
 
 pub(super) struct Advice<'a> {

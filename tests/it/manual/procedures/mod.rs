@@ -110,8 +110,8 @@ fn a_lost_slot_with_change_events() {
 
     let shop = shop.set("snapshot.mode", "when_needed");
     let mut walpost = page.start(2, &shop);
-    address_commands(&mut page, &["snapshot", "verify", "status"], &mut walpost);
-    page.run_with_exit_code(3, &shop, 3);
+    address_commands(&mut page, &["verify", "status"], &mut walpost);
+    walpost.wait_streaming();
     page.run(4, &shop);
     page.run(5, &shop);
     let records = consumer::read(&shop.scene.kafka.bootstrap(), &[&topic]);
