@@ -10,6 +10,7 @@ use crate::common::text::some_of;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Subject {
     ApplyStatement,
+    ChangedDefault,
     Cleanup,
     Comparison,
     Connection,
@@ -50,6 +51,7 @@ impl Subject {
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::ApplyStatement => "apply.statement",
+            Self::ChangedDefault => "changed default",
             Self::Cleanup => "cleanup",
             Self::Comparison => "comparison",
             Self::Connection => "connection",

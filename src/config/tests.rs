@@ -471,19 +471,17 @@ fn a_debezium_file_is_told_what_changes_its_meaning() {
             .collect()
     };
     assert_eq!(told(&text), Vec::<String>::new());
-    for has_changes in [false, true] {
-        let names = told(&format!(
-            "{text}{class}topic.prefix=p\nchange.events={has_changes}\n"
-        ));
-        let is_told = names.iter().any(|name| name == "include.unknown.datatypes");
-        assert_eq!(is_told, has_changes);
-    }
-    let told = told(&format!("{text}{class}record.timestamp=commit\n"));
-    assert!(
-        told.contains(&"offset.mismatch.strategy".to_owned()),
-        "{told:?}"
+    let router =
+        "transforms=outbox\ntransforms.outbox.type=io.debezium.transforms.outbox.EventRouter\n";
+    assert_eq!(
+        told(&format!("{text}{class}{router}topic.prefix=p\n")),
+        [
+            "key.converter",
+            "value.converter",
+            "plugin.name",
+            "publication.autocreate.mode"
+        ]
     );
-    assert!(!told.contains(&"record.timestamp".to_owned()), "{told:?}");
 }
 
 #[test]

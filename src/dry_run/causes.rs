@@ -160,36 +160,12 @@ pub(super) fn of_part(
         Encoding::WithSchema { .. } => ", topic.prefix (part of schema names)".to_owned(),
         _ => format!(", {part}.converter"),
     };
-    let defaults = if part == "value" {
-        restoring_properties(live, router)
-    } else {
-        String::new()
-    };
     Cause::new(
         format!("{part}: the content differs"),
         format!(
-            "check {columns}{more} and the *.handling.mode properties{defaults}; --show-values prints both records"
+            "check {columns}{more} and the *.handling.mode properties; --show-values prints both records"
         ),
     )
-}
-
-/// The properties that give values as Debezium's defaults do. Only digests are compared, so any of them may apply.
-fn restoring_properties(live: Encoding, router: Option<&str>) -> String {
-    let converter = if live == Encoding::AvroFrame {
-        "value.converter.ignore.default.for.nullables=false"
-    } else {
-        "value.converter.replace.null.with.default=true"
-    };
-    let mut text = format!(
-        "; if live records have a column's default for NULL, set {converter}, and replace.null.with.default=true \
-         on the transforms"
-    );
-    if router.is_none() {
-        text += "; if they have a placeholder for a large value, set \
-                 unavailable.value.placeholder=__debezium_unavailable_value; if they lack a column of an unknown \
-                 type, set include.unknown.datatypes=false";
-    }
-    text
 }
 
 fn describe(encoding: Encoding) -> &'static str {
@@ -334,28 +310,5 @@ fn of_headers(
             "headers: their order or number differs",
             format!("check the order of {placement} and of transforms"),
         ));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_differing_value_names_the_properties_that_restore_it() {
-        let json = (Encoding::CompactJson, Encoding::CompactJson);
-        for (part, router, expected) in [
-            ("value", None, [true, true, true]),
-            ("value", Some("transforms.outbox."), [true, false, false]),
-            ("key", None, [false, false, false]),
-        ] {
-            let remedy = of_part(part, json, router).remedy;
-            let properties = [
-                "replace.null.with.default=true",
-                "unavailable.value.placeholder=",
-                "include.unknown.datatypes=false",
-            ];
-            assert_eq!(properties.map(|name| remedy.contains(name)), expected);
-        }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::causes::Cause;
+use super::changed_defaults;
+use super::report::Report;
 use super::topics::Topics;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
@@ -17,12 +19,13 @@ use crate::records::{Poison, PoisonCause, RecordBuilder};
 /// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Fails if `run` would not start. Returns the checks that were skipped for lack of an ACL, since shadow
-/// may have other credentials than `run`.
+/// Fails if `run` would not start. Reports the changed defaults, and the checks that were skipped for lack of an
+/// ACL, since shadow may have other credentials than `run`.
 pub(super) async fn startup(
     worker: &Worker,
     connector: &SourceConnector,
-) -> Result<Vec<String>, Failure> {
+    report: &mut Report,
+) -> Result<(), Failure> {
     let mut checks = Checks::new(&connector.name);
     if let Err(failure) = crate::registry::verify_access(&connector.routing.converters).await {
         checks.add(Subject::SchemaRegistry, Outcome::Failed(failure));
@@ -33,11 +36,17 @@ pub(super) async fn startup(
         checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }
     checks.add(Subject::Kafka, probe(worker, connector).await);
-    check_source(worker, connector, &mut checks).await;
+    if let Some((session, source, facts)) = check_source(worker, connector, &mut checks).await {
+        changed_defaults::check_source(worker, &session, &source, facts.as_ref(), &mut checks)
+            .await;
+    }
     let mut failures = Vec::new();
-    let mut unchecked = Vec::new();
+    let unchecked = &mut report.unchecked;
     for (subject, outcome) in checks.results {
         match outcome {
+            Outcome::Warning(notice) if subject == Subject::ChangedDefault => {
+                report.changed_defaults.push(notice);
+            }
             Outcome::Passed(_) | Outcome::Noted(_) | Outcome::WouldRun(_) | Outcome::Warning(_) => {
             }
             Outcome::WouldCreateSlot { .. } => {
@@ -58,7 +67,7 @@ pub(super) async fn startup(
         }
     }
     if failures.is_empty() {
-        Ok(unchecked)
+        Ok(())
     } else {
         Err(crate::publish::combine_failures(failures).within("walpost run would not start"))
     }

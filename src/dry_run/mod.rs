@@ -5,6 +5,7 @@
 
 pub(crate) mod backlog;
 mod causes;
+pub(crate) mod changed_defaults;
 mod changes;
 mod checks;
 pub(crate) mod display;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::causes::Cause;
 use super::fingerprint::Fingerprint;
-use crate::common::diagnostic::Layout;
+use crate::common::diagnostic::{Diagnostic, Layout};
 use crate::common::error::Class;
 use crate::common::text::{line, some_of};
 
@@ -38,6 +38,9 @@ pub(super) struct Report {
     pub(super) ignored: BTreeSet<&'static str>,
     /// Checks that could not be applied.
     pub(super) unchecked: Vec<String>,
+    /// They can affect events that the window lacks, so they are no findings of the comparison.
+    #[serde(skip)]
+    pub(super) changed_defaults: Vec<Diagnostic>,
     #[serde(skip)]
     groups: BTreeMap<Cause, Group>,
 }
@@ -120,6 +123,8 @@ impl Report {
         });
         let mut report = json!(self);
         report["differences"] = groups.collect();
+        let notices = self.changed_defaults.iter();
+        report["changed_defaults"] = notices.map(Diagnostic::to_string).collect();
         line(&report.to_string())
     }
 
@@ -174,6 +179,9 @@ impl Report {
             }
         }
         text.push('\n');
+        for notice in &self.changed_defaults {
+            text += &layout.diagnostic("changed default: ", notice);
+        }
         for what in &self.ignored {
             text += &layout.item(0, &format!("ignored: {what}"));
         }

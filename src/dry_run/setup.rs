@@ -25,7 +25,7 @@ pub(super) async fn compare(
     connector: &SourceConnector,
     report: &mut Report,
 ) -> Result<(OmittedTables, bool), Failure> {
-    report.unchecked = Box::pin(checks::startup(worker, connector)).await?;
+    Box::pin(checks::startup(worker, connector, report)).await?;
     live::compare_publications(session, connector, report).await?;
     let (omitted, lost) = OmittedTables::find(session, worker, connector).await?;
     let has_lost = lost.is_some();

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::{
     HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership,
-    PossibleLosses, SlotFacts, SnapshotState, StoredOffset,
+    PossibleLosses, Release, SlotFacts, SnapshotState, StoredOffset,
 };
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -28,6 +28,8 @@ pub(crate) struct StartStamp {
     pub(crate) routing: u32,
     /// The checksum of the configured hosts and ports. Offsets of 0.7.0 or earlier lack it.
     pub(super) host: Option<u32>,
+    /// The release whose defaults the start has applied. Offsets of 0.9.0 or earlier lack it.
+    pub(crate) release: Option<Release>,
     /// A start has left out the existing rows, under `snapshot.mode=no_data`. Only 0.9.0 and earlier set it.
     pub(super) has_skipped_snapshot: bool,
 }

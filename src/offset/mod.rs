@@ -81,7 +81,7 @@ use state::OffsetState;
 pub(crate) use table_wait::{EarlySlot, TableWait};
 use value::Metadata;
 pub(crate) use value::Offset;
-pub(crate) use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
+pub(crate) use value::{OffsetIdentity, Partial, Release, SnapshotState, StoredOffset};
 pub(crate) use wal_evidence::{
     CommitStamp, DecodingOptions, EvidenceLog, SeenCommits, WalEvidence,
 };

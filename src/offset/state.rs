@@ -7,6 +7,7 @@ use super::draft::Draft;
 use super::hidden_names::CurrentNames;
 use super::lineage::StartStamp;
 use super::source_time::SourceTime;
+use super::value::Release;
 use super::write_requests::WriteRequests;
 use super::{
     EvidenceLog, HorizonTracker, Metadata, Mode, OffsetIdentity, Ownership, Partial,
@@ -45,6 +46,7 @@ impl OffsetState {
             stamp: StartStamp {
                 routing: connector.recovery.routing_checksum,
                 host: Some(connector.recovery.host_checksum),
+                release: Release::parse(env!("CARGO_PKG_VERSION")),
                 ..StartStamp::default()
             },
             ..Self::default()

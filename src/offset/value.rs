@@ -1,5 +1,6 @@
 //! What an offset contains. The [`codec`](super::codec) has its stored form.
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::codec::Members;
@@ -122,6 +123,29 @@ impl Offset {
     /// The record that the connector has waited for its tables to be created.
     pub(crate) fn table_wait(&self) -> Option<TableWait> {
         self.metadata.table_wait.clone()
+    }
+}
+
+/// A release of walpost, without its patch number, because a patch changes no default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Release {
+    pub(crate) major: u32,
+    pub(crate) minor: u32,
+}
+
+impl Release {
+    pub(crate) fn parse(version: &str) -> Option<Self> {
+        let mut numbers = version.split('.');
+        Some(Self {
+            major: numbers.next()?.parse().ok()?,
+            minor: numbers.next()?.parse().ok()?,
+        })
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
     }
 }
 

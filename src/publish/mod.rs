@@ -46,5 +46,5 @@ pub(crate) use startup::probes::{late_tables_of, plan_with_probes};
 pub(crate) use startup::table_wait::register_table_wait;
 pub(crate) use startup::wait::combine_failures;
 pub(crate) use supervisor::{about, recover, run};
-pub(crate) use surprises::{change_senders, change_tables, find_surprises};
+pub(crate) use surprises::{change_senders, change_tables, find_surprises, omittable_columns};
 pub(crate) use tasks::slot_monitor::monitor_failed_source;

@@ -172,6 +172,31 @@ enum Surprise {
     VanishingToast,
 }
 
+/// The columns whose unchanged TOAST values an update can omit.
+pub(crate) fn omittable_columns<'c>(
+    connector: &SourceConnector,
+    table: &Table,
+    columns: &'c ChangeColumns,
+    storage: &HashMap<u32, Storage>,
+) -> Vec<&'c (String, UnchangedToast)> {
+    if !connector.routing.update_events {
+        return Vec::new();
+    }
+    let parts = table.published_as(false);
+    columns
+        .unchanged
+        .iter()
+        .filter(|(name, _)| {
+            parts.iter().any(|part| {
+                !part.is_in_identity(part.identity, name)
+                    && storage
+                        .get(&part.oid)
+                        .is_some_and(|files| files.toastable.contains(name))
+            })
+        })
+        .collect()
+}
+
 /// Each with the columns that cause it. `keeps_rows` is whether the table's topic keeps removed rows.
 fn surprises<'c>(
     connector: &SourceConnector,
@@ -180,26 +205,18 @@ fn surprises<'c>(
     storage: &HashMap<u32, Storage>,
     keeps_rows: bool,
 ) -> Vec<(Surprise, Vec<&'c str>)> {
-    let routing = &connector.routing;
     let parts = table.published_as(false);
-    let is_outside = |part: &Table, name: &str| !part.is_in_identity(part.identity, name);
     let files = || {
         parts
             .iter()
             .filter_map(|part| Some((*part, storage.get(&part.oid)?)))
-    };
-    let is_omitted = |name: &str| {
-        let is_lost = |(part, files): (&Table, &Storage)| {
-            is_outside(part, name) && files.toastable.iter().any(|it| it == name)
-        };
-        routing.update_events && files().any(is_lost)
     };
     // An empty table shows nothing about its values.
     let is_likely = files().any(|it| it.1.toast_bytes > 0) || files().all(|it| it.1.bytes == 0);
     let mut omitted = BTreeMap::<Surprise, Vec<&str>>::new();
     let is_unreadable = (!table.may_select || table.has_hidden_rows())
         && files().any(|(_, files)| files.toast_bytes > 0);
-    for (name, effect) in columns.unchanged.iter().filter(|it| is_omitted(&it.0)) {
+    for (name, effect) in omittable_columns(connector, table, columns, storage) {
         let surprise = if connector.reads_omitted_values() {
             if keeps_rows && is_likely {
                 omitted

@@ -32,6 +32,7 @@ mod offline;
 mod omitted;
 mod poison;
 mod problem;
+mod published_columns;
 mod schema;
 mod shared_topics;
 mod table_router;
@@ -59,11 +60,12 @@ pub(crate) use columns::UnchangedToast;
 pub(crate) use computed::fixture::check_template;
 pub(crate) use convert::avro::{Pending, SchemaRequest, WriteError};
 pub(crate) use event_router::id_header;
-pub(crate) use expand::Form;
+pub(crate) use expand::{Form, writes_no_schema};
 pub(crate) use exposed::{ExposedColumn, exposed_columns, verify_hidden};
 pub(crate) use names::{field_name, is_topic};
 pub(crate) use omitted::{incomplete_key, omission_warnings};
 pub(crate) use poison::{Poison, PoisonCause};
+pub(crate) use published_columns::{PublishedColumn, published_columns};
 pub(crate) use shared_topics::{SharedTopic, TopicOwners, shared_default_topics};
 pub(crate) use table_router::{
     ChangeColumns, fixed_change_topic, keeps_removed_rows, publishes_changes, raw_topic,

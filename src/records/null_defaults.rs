@@ -1,20 +1,48 @@
 //! Which parts of a connector file publish a column's default in place of NULL.
 
-use crate::config::{Converter, EnvelopeEffect, NullEffect, SourceConnector, Transform};
+use crate::config::{
+    ChangeTransform, Converter, DeleteHandling, EnvelopeEffect, NullEffect, SourceConnector,
+    Transform, TransformKind,
+};
 
 const OPTION: &str = "replace.null.with.default=false";
 
 /// How to keep NULL in the values of change events; empty if nothing replaces it.
 pub(crate) fn remedies(connector: &SourceConnector) -> Vec<String> {
     let mut remedies = Vec::from_iter(of_converter(&connector.routing.converters.value));
-    // Until then, only Flatten reaches the columns.
-    let mut is_unwrapped = false;
-    for transform in &connector.routing.transforms {
-        is_unwrapped |= transform.kind.unwraps_envelope();
-        remedies.extend(of_transform(transform).filter(|_| is_unwrapped));
-        is_unwrapped |= transform.kind.effects().envelope == EnvelopeEffect::ExtractsField;
-    }
+    remedies.extend(transforms_of_columns(connector).filter_map(of_transform));
     remedies
+}
+
+/// The transforms of change events that would publish a column's default with `replace.null.with.default=true`.
+pub(crate) fn transforms_with_option(
+    connector: &SourceConnector,
+) -> impl Iterator<Item = &Transform> {
+    transforms_of_columns(connector).filter(|transform| match &transform.kind {
+        TransformKind::Change(ChangeTransform::Unwrap(unwrap)) => {
+            unwrap.deletes == DeleteHandling::Rewrite
+        }
+        TransformKind::Change(ChangeTransform::Mask(mask)) => !mask.of_key,
+        TransformKind::Change(ChangeTransform::Timestamp(timestamp)) => !timestamp.of_key,
+        TransformKind::Change(ChangeTransform::Flatten(flatten)) => !flatten.of_key,
+        TransformKind::Fields(fields) => !fields.of_key,
+        _ => false,
+    })
+}
+
+/// The transforms that reach the columns, and not only the envelope.
+fn transforms_of_columns(connector: &SourceConnector) -> impl Iterator<Item = &Transform> {
+    let mut is_unwrapped = false;
+    connector
+        .routing
+        .transforms
+        .iter()
+        .filter(move |transform| {
+            let reaches_columns = is_unwrapped || transform.kind.unwraps_envelope();
+            is_unwrapped = reaches_columns
+                || transform.kind.effects().envelope == EnvelopeEffect::ExtractsField;
+            reaches_columns
+        })
 }
 
 fn of_converter(converter: &Converter) -> Option<String> {

@@ -44,7 +44,7 @@ pub(crate) use apply::row_security::explain as explain_row_security;
 use check::mismatch::Mismatches;
 pub(crate) use check::sample::check_records;
 pub(crate) use check::trial::check_backlog;
-pub(crate) use check::{check, check_topics};
+pub(crate) use check::{check, check_topics, has_offsets_of_earlier_release};
 use consume::offset_client::SharedOffsetClient;
 use credentials::SinkCredentials;
 pub(crate) use dlq::{

@@ -14,6 +14,7 @@ use crate::common::text::counted;
 use crate::config::{Config, Connector, OffsetStorage, SinkConnector, SourceConnector, Worker};
 use crate::deadletter::Log;
 use crate::dry_run::backlog::Backlog;
+use crate::dry_run::changed_defaults;
 use crate::dry_run::relay::{Likeness, RelayRows, RelaySample};
 use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
@@ -78,6 +79,7 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
     else {
         return;
     };
+    changed_defaults::check_source(worker, &session, &source, facts.as_ref(), checks).await;
     let mut topics = BTreeSet::new();
     if let Some(facts) = &facts {
         match Backlog::read(worker, &source, facts, BTreeSet::new()).await {
@@ -225,6 +227,7 @@ async fn check_sink(sink: &SinkConnector, checks: &mut Checks) {
         }
     }
     sink::check(&db, sink, checks).await;
+    changed_defaults::check_sink(&db, sink, checks).await;
     if checks.results.iter().all(|(_, it)| it.failure().is_none()) {
         sink::check_backlog(sink, checks).await;
     }

@@ -12,7 +12,8 @@ pub(super) mod signals;
 mod topics;
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::check::differences;
@@ -130,11 +131,27 @@ pub(super) fn read(
             ),
             ..Provenance::default()
         },
+        set_properties: Arc::new(set_properties(settings, worker_settings)),
         name,
         topic_prefix,
     };
     super::computed::validate(&source, settings, findings);
     source
+}
+
+/// Converter options count only where the converter's class is set.
+fn set_properties(settings: &Settings, worker: &Settings) -> BTreeSet<String> {
+    const OPTIONS: &str = "value.converter.";
+    let of_converter = match settings.get("value.converter") {
+        Some(_) => settings,
+        None => worker,
+    };
+    settings
+        .iter()
+        .filter(|setting| !setting.name.starts_with(OPTIONS))
+        .chain(of_converter.below(OPTIONS).map(|(_, setting)| setting))
+        .map(|setting| setting.name.clone())
+        .collect()
 }
 
 fn check_class(settings: &Settings, findings: &mut Findings) {

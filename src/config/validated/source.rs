@@ -1,6 +1,7 @@
 //! Where events come from: slot, publication, tables, snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
@@ -50,6 +51,8 @@ pub(crate) struct SourceConnector {
     pub(crate) errors: ErrorPolicy,
     /// What to verify against the stored offset at startup.
     pub(crate) provenance: Provenance,
+    /// The names of the properties that it sets, and of the options of `value.converter` that it gets from its worker.
+    pub(crate) set_properties: Arc<BTreeSet<String>>,
     /// Recovery, verification and marking.
     pub(crate) recovery: RecoveryOptions,
     /// The worker's `table.wait.enabled`.

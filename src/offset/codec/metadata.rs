@@ -10,7 +10,7 @@ use crate::common::lasting_losses::{LastingLoss, LossEntry};
 use crate::offset::draft::Draft;
 use crate::offset::lineage::StartStamp;
 use crate::offset::{
-    Horizon, Metadata, Partial, PublicationNames, SnapshotMembers, StoredLosses, TableWait,
+    Horizon, Metadata, Partial, PublicationNames, Release, SnapshotMembers, StoredLosses, TableWait,
 };
 
 pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
@@ -32,6 +32,7 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
             started_ms: number(names::STARTED_MS).unwrap_or(0),
             routing: checksum(names::ROUTING).unwrap_or(0),
             host: checksum(names::HOST),
+            release: text(names::RELEASE).and_then(Release::parse),
             has_skipped_snapshot: members.get(names::SNAPSHOT_SKIPPED) == Some(&Value::Bool(true)),
         },
         tables: text(names::TABLES).map(Arc::from),
@@ -144,6 +145,8 @@ fn add_stamp(members: &mut Map<String, Value>, stamp: StartStamp) {
         members.insert(names::ROUTING.to_owned(), stamp.routing.into());
     }
     add(members, names::HOST, stamp.host);
+    let release = stamp.release.map(|release| release.to_string());
+    add(members, names::RELEASE, release);
     if stamp.has_skipped_snapshot {
         members.insert(names::SNAPSHOT_SKIPPED.to_owned(), true.into());
     }

@@ -187,6 +187,7 @@ fn the_metadata_has_its_released_names_values_and_order() {
         "walpost_former_databases": r#"["store"]"#,
         "walpost_started_ms": 5,
         "walpost_routing": u32::MAX,
+        "walpost_release": "0.10",
         "walpost_snapshot_skipped": true,
         "walpost_tables": "tables",
         "walpost_lost_roots": "roots",

@@ -73,6 +73,11 @@ impl Target {
     }
 }
 
+/// Whether `converter` writes an expanded document without the schema that was inferred for it.
+pub(crate) fn writes_no_schema(converter: &Converter) -> bool {
+    Target::of(converter, FailureMode::Fail).is_schemaless()
+}
+
 /// What is wrong with a document's shallow form, from the least to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Defect {

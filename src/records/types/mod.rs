@@ -118,6 +118,29 @@ impl Codec {
         }
     }
 
+    /// Whether every value of the column is known to have a Connect form.
+    pub(super) fn converts_every_value(&self) -> bool {
+        match self {
+            // A decimal has no NaN.
+            Codec::Numeric(numeric) => numeric.mode != DecimalMode::Precise,
+            Codec::Timestamp(mode, _) => *mode != TimeMode::Nanoseconds,
+            Codec::Text
+            | Codec::Boolean
+            | Codec::Int16
+            | Codec::Int32
+            | Codec::Int64
+            | Codec::Float32
+            | Codec::Float64
+            | Codec::Bytea(_)
+            | Codec::Opaque(_)
+            | Codec::Date(_)
+            | Codec::TimestampZoned { .. }
+            | Codec::Interval(_)
+            | Codec::Hstore(_) => true,
+            _ => false,
+        }
+    }
+
     /// Whether a StringConverter would write the very text that Postgres sends.
     pub(super) fn is_plain(&self) -> bool {
         matches!(

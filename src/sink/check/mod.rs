@@ -43,6 +43,15 @@ pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut
     }
 }
 
+/// Whether the sink has run, but only with 0.9.0 or earlier, which store no statement.
+pub(crate) async fn has_offsets_of_earlier_release(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<bool, Failure> {
+    let stored = StoredOffsets::read(db, sink).await?;
+    Ok(stored.has_started() && stored.statement().is_none())
+}
+
 /// Fails if the sink may not read one of its topics, or has a predecessor under another name.
 pub(crate) async fn check_topics(
     db: &Transactional,

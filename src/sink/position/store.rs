@@ -240,7 +240,7 @@ impl StoredOffsets {
     }
 
     /// See [`statement_digest`].
-    pub(super) fn statement(&self) -> Option<&str> {
+    pub(in crate::sink) fn statement(&self) -> Option<&str> {
         self.0.get(STATEMENT).map(String::as_str)
     }
 

@@ -1,6 +1,7 @@
 //! Change events: `change.events=true`.
 
 mod advice;
+mod changed_defaults;
 mod delivery;
 mod deployments;
 mod dry_run;

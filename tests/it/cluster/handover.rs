@@ -129,10 +129,7 @@ fn the_migration_page_is_true() {
         tail.within(wanted, Duration::from_secs(180));
         page.run("/config");
         let said = page.run("walpost check");
-        for text in [
-            "extended.headers.enabled: context headers are off here",
-            "would wait as standby",
-        ] {
+        for text in ["extended.headers.enabled=true", "would wait as standby"] {
             assert!(said.contains(text), "{said}");
         }
         shadow(&page, &mut scene);

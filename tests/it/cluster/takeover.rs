@@ -255,7 +255,7 @@ fn a_check_tells_what_would_become_of_each_connector_of_a_cluster() {
         "raw: take-over: would be ignored: it has no Event Router",
         "offset.storage.topic: has no effect in a connector of a cluster",
         "nobody.knows.this: ignored",
-        "extended.headers.enabled: context headers are off here",
+        "plugin.name: defaults to pgoutput here",
     ]);
     topics.put(&connector.named("broken").set("plugin.name", "decoderbufs"));
     let broken = run_files(&["check"], &worker, &[]).expect(2);
@@ -328,7 +328,7 @@ fn there_and_back(exactly_once: bool, kills: bool) {
         "3 of 3 would run here",
         "would be stopped, as it is",
         "would wait as standby",
-        "extended.headers.enabled: context headers are off here",
+        "extended.headers.enabled=true",
     ] {
         assert!(said.contains(text), "no {text:?} in {said}");
     }

@@ -117,11 +117,23 @@ fn inbox_and_reports(scene: &mut Scene, release: &Path) {
     // That ran on the release's SQL; the rest runs after an update.
     scenario::install(scene, root(), "outbox.sql");
     fixtures::produce_missing_version(scene);
+    let changed_defaults = |scene: &Scene| {
+        let checked = run_files(&["check"], &scene.worker(), &[&sink]);
+        checked.stdout.matches(": changed default: ").count()
+    };
+    // One release is enough, because none of them stores the hash of the statement.
+    let is_newest = release.join(surface::FILE).exists();
+    if is_newest {
+        assert_eq!(changed_defaults(scene), 1, "only that of JSON's null");
+    }
     let reports = "select count(*) from reconcile_report";
     let recorded = scene.number(reports);
     let mut walpost = Walpost::start(&scene.worker(), &[&sink, &scenario::reconciler(scene)])
         .allowing(UNVERSIONED);
     expect_effects(scene, 5);
+    if is_newest {
+        assert_eq!(changed_defaults(scene), 0);
+    }
     if scenario::has_checkpoints(release) {
         let duplicates = walpost.metrics().sum("walpost_duplicate_events_total", &[]);
         assert_eq!(duplicates, 0.0, "the sink resumes at its checkpoint");
