@@ -90,10 +90,10 @@ async fn still_pending(
     if ids.is_empty() || facts.is_slot_active() || is_recovering || id_header(connector)? != "id" {
         return Ok(ids);
     }
-    match Backlog::read(worker, connector, facts, ids.iter().cloned().collect()).await {
+    match Backlog::search(worker, connector, facts, ids.iter().cloned().collect()).await {
         Ok(backlog) => {
             let stops = backlog.poison.is_some() && !connector.errors.tolerate;
-            if backlog.is_complete && !backlog.has_unread_slot && !stops {
+            if backlog.is_complete() && !stops {
                 ids.retain(|id| backlog.reached.contains(id));
             }
         }

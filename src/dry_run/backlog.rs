@@ -1,4 +1,4 @@
-//! Routes the events that a connector has yet to deliver, to find a poison event and the topics that
+//! Routes the events that a connector has yet to deliver, to find one that would stop it, and the topics that
 //! they need. A row that was deleted or corrected is still in the WAL, so only the slot can tell.
 //!
 //! `check` and `locate` therefore read a temporary copy of the slot, for a limited time; a stored result would
@@ -6,6 +6,7 @@
 //! connector finds poison events itself.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,25 +19,30 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
 use crate::config::{SourceConnector, Worker, poison_advice};
 use crate::kafka::{Inspector, Leaders, MISSING_KEY_ADVICE};
+use crate::offset::Partial;
 use crate::producer::{BatchSize, RecordLimits, producer_options};
+use crate::publish::check::plan::EventSources;
+use crate::publish::check::rehearsal::Rehearsal;
+use crate::publish::effective_connector;
 use crate::records::{PoisonCause, route_table};
 use crate::source::row::{Details, Event};
-use crate::source::{Server, SnapshotReader, TemporaryStream};
-use crate::start::{Decision, Policy, SlotFate, StartupFacts, listing_in};
+use crate::source::{ResolvedTable, Server, SnapshotReader, TemporaryStream};
+use crate::start::{Policy, StartupFacts};
 
-const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// For the commands that look for single events.
+const SEARCH_LIMIT: Duration = Duration::from_secs(10);
 const MAX_SNAPSHOT_ROWS: u64 = 100_000;
 
 /// What the next start would meet, as far as it was read.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// The events are the rows of a snapshot.
-    pub(crate) is_snapshot: bool,
     pub(crate) events: u64,
-    /// No event is left unread.
-    pub(crate) is_complete: bool,
-    /// A start would also stream what the slot has from before the snapshot.
-    pub(crate) has_unread_slot: bool,
+    /// Unless the snapshot was read to its end: how many of its rows were.
+    pub(crate) partial_snapshot: Option<u64>,
+    /// Unless the slot was read to its end: the LSNs that were not.
+    pub(crate) unread_wal: Option<Range<Lsn>>,
+    /// Why the start would stop before any event. Nothing was read then.
+    pub(crate) refusal: Option<Failure>,
     /// Some events have an Avro schema that only `run` would register.
     pub(crate) has_new_schema: bool,
     /// Some events need a missing topic whose size limit is unknown.
@@ -58,45 +64,54 @@ pub(crate) struct Backlog {
 pub(crate) struct PoisonEvent {
     pub(crate) id: Option<String>,
     reason: Diagnostic,
+    is_of_snapshot: bool,
 }
 
 impl Backlog {
-    /// Empty if a start would neither stream nor take a snapshot. Creates no topic or schema, and
-    /// leaves the connector's slot alone.
-    pub(crate) async fn read(
+    /// Looks briefly for the `wanted` events.
+    pub(crate) async fn search(
         worker: &Worker,
         connector: &SourceConnector,
         facts: &StartupFacts,
         wanted: BTreeSet<String>,
     ) -> Result<Self, Failure> {
-        let decision = facts.decide(&Policy::of(connector));
-        let has_unread_slot = matches!(
-            decision,
-            Decision::SnapshotAgain {
-                slot: SlotFate::Keep(_),
-                ..
+        let sources = EventSources::of(&facts.decide(&Policy::of(connector)), facts)?;
+        let mut backlog =
+            Self::read(worker, connector, facts, sources, wanted, SEARCH_LIMIT).await?;
+        match backlog.refusal.take() {
+            Some(refusal) => Err(refusal),
+            None => Ok(backlog),
+        }
+    }
+
+    /// Reads the `sources` for at most `limit`. Creates no topic or schema, and leaves the connector's slot alone.
+    pub(crate) async fn read(
+        worker: &Worker,
+        connector: &SourceConnector,
+        facts: &StartupFacts,
+        sources: EventSources,
+        wanted: BTreeSet<String>,
+        limit: Duration,
+    ) -> Result<Self, Failure> {
+        let router = Router::connect(connector, "backlog", Duration::ZERO).await?;
+        let mut found = Self::default();
+        let rehearsal = match Box::pin(Rehearsal::start(&router.session, connector, facts)).await {
+            Ok(rehearsal) => rehearsal,
+            Err(failure) if failure.class() == Class::Config => {
+                found.refusal = Some(failure);
+                return Ok(found);
             }
-        );
-        let is_snapshot = match decision {
-            Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } => true,
-            Decision::Adopt { .. } | Decision::Resume { .. } => false,
-            // A copy of the slot would spill every large transaction to the server's disk.
-            Decision::Wait { .. } => {
-                return Err(Failure::retriable(
-                    "the slot is in use, and a running connector finds poison events itself",
-                ));
-            }
-            Decision::Stop(_) => return Err(Failure::gap("the slot has a gap to recover first")),
-            Decision::Create { .. } | Decision::Done => {
-                return Ok(Self {
-                    is_complete: true,
-                    ..Self::default()
-                });
-            }
+            Err(failure) => return Err(failure),
         };
+        found.partial_snapshot = sources.has_snapshot.then_some(0);
+        if let Some((at, _)) = sources.slot {
+            found.unread_wal = Some(at..Server::new(&router.session).flushed_position().await?);
+        }
         let inspector = Inspector::open(&connector.delivery.producer)?;
         let mut scan = Scan {
-            router: Router::connect(connector, "backlog", Duration::ZERO).await?,
+            router,
+            rehearsal,
+            is_in_snapshot: false,
             limits: RecordLimits::new(&producer_options(worker, connector, BatchSize::default()))?,
             leaders: inspector.topics().await?,
             inspector,
@@ -109,20 +124,10 @@ impl Backlog {
                 .flat_map(|creation| &creation.groups)
                 .any(|group| group.settings.contains_key("max.message.bytes")),
             wanted,
-            found: Self {
-                is_snapshot,
-                has_unread_slot,
-                ..Self::default()
-            },
+            found,
         };
-        let reading = async {
-            if is_snapshot {
-                scan.read_snapshot(connector).await
-            } else {
-                scan.read_slot(connector, facts).await
-            }
-        };
-        let read = tokio::time::timeout(TIME_LIMIT, reading).await;
+        let reading = Box::pin(scan.read(facts, sources, limit));
+        let read = tokio::time::timeout(limit, reading).await;
         match read.unwrap_or(Ok(())) {
             // Postgres cannot send the event, so no tolerance gets past it.
             Err(failure)
@@ -138,9 +143,18 @@ impl Backlog {
         Ok(scan.found)
     }
 
+    /// No event is left unread.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.partial_snapshot.is_none() && self.unread_wal.is_none() && self.refusal.is_none()
+    }
+
     /// The poison event, what it does to the connector, and the remedy.
     pub(crate) fn describe_poison(&self, connector: &SourceConnector) -> Option<Diagnostic> {
-        let PoisonEvent { id, reason } = self.poison.as_ref()?;
+        let PoisonEvent {
+            id,
+            reason,
+            is_of_snapshot,
+        } = self.poison.as_ref()?;
         let is_change = connector.change_events.is_some();
         let event = match id {
             Some(id) => format!("event {id:?}"),
@@ -149,7 +163,7 @@ impl Backlog {
         };
         let summary =
             |effect: &str| format!("{event} is poison ({}), and {effect}", reason.summary);
-        let row = if self.is_snapshot {
+        let row = if *is_of_snapshot {
             "You can also correct the row, or delete the row and lose its event."
         } else {
             "The event is in the WAL, so changing its row does not help."
@@ -176,6 +190,8 @@ impl Backlog {
 
 struct Scan {
     router: Router,
+    rehearsal: Rehearsal,
+    is_in_snapshot: bool,
     limits: RecordLimits,
     inspector: Inspector,
     leaders: Leaders,
@@ -188,20 +204,51 @@ struct Scan {
 }
 
 impl Scan {
-    async fn read_snapshot(&mut self, connector: &SourceConnector) -> Result<(), Failure> {
-        let mut database = connector.at(self.router.session.host()).database;
+    /// Keeps the order of a start, which publishes earlier changes before its snapshot, but outbox events after it.
+    async fn read(
+        &mut self,
+        facts: &StartupFacts,
+        sources: EventSources,
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        if sources.has_snapshot && !self.has_change_events {
+            self.read_snapshot(facts, limit).await?;
+        }
+        if let Some((at, partial)) = sources.slot
+            && !self.has_stopped()
+        {
+            self.read_slot(facts, at, partial).await?;
+        }
+        if sources.has_snapshot && self.has_change_events && !self.has_stopped() {
+            self.read_snapshot(facts, limit).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_snapshot(
+        &mut self,
+        facts: &StartupFacts,
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        self.is_in_snapshot = true;
+        let session = &self.router.session;
+        let connector = &effective_connector(session, &self.rehearsal.connector, facts).await?;
+        let mut database = connector.at(session.host()).database;
         // The server would finish a sort for a client that has gone.
-        let limit = format!("SET statement_timeout = '{}s'", TIME_LIMIT.as_secs() + 1);
-        database.initial_statements.push(limit);
+        let timeout = format!("SET statement_timeout = '{}s'", limit.as_secs() + 1);
+        database.initial_statements.push(timeout);
         let at = ResumePoint::slot_start(Lsn::MIN);
+        let withheld = Box::pin(self.rehearsal.withheld_tables(session)).await?;
         let mut reader = SnapshotReader::start(&database, connector, None, at).await?;
-        reader.yield_to_locks(&self.router.session).await?;
+        reader.leave_out(&withheld);
+        reader.yield_to_locks(session).await?;
         reader.ignores_rewrites = true;
         let mut reader = Rows::new(reader, connector).await?;
         // Routing a table costs a catalog query, which an empty one does not need.
         let mut table = None;
+        let mut rows = 0;
         while reader.ask().await? {
-            if self.has_stopped() || self.found.events >= MAX_SNAPSHOT_ROWS {
+            if self.has_stopped() || rows >= MAX_SNAPSHOT_ROWS {
                 return Ok(());
             }
             match reader.next_event()? {
@@ -211,43 +258,50 @@ impl Scan {
                         self.route(relation, &details).await?;
                     }
                     self.route(Event::Change(row), &details).await?;
+                    rows += 1;
+                    self.found.partial_snapshot = Some(rows);
                 }
                 Some(_) => {}
                 None => reader.fill().await?,
             }
         }
-        self.found.is_complete = true;
+        self.found.partial_snapshot = None;
         reader.close().await;
         Ok(())
     }
 
     async fn read_slot(
         &mut self,
-        connector: &SourceConnector,
         facts: &StartupFacts,
+        at: Lsn,
+        partial: Option<Partial>,
     ) -> Result<(), Failure> {
-        let end = Server::new(&self.router.session).flushed_position().await?;
-        let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
-        let at = facts.offset().max(confirmed).unwrap_or(Lsn::MIN);
-        let partial = facts.stored.as_ref().and_then(|stored| stored.partial);
+        self.is_in_snapshot = false;
+        let end = self.found.unread_wal.as_ref().map_or(at, |wal| wal.end);
         let delivered = (at, partial, facts.horizon.recovered.clone());
         let session = &self.router.session;
-        let tables = facts.stored_tables();
-        let listing = listing_in(facts);
+        let connector = &self.rehearsal.connector;
+        let tables = self.rehearsal.ownership.clone();
         let mut stream =
-            TemporaryStream::copy(session, connector, route_table, delivered, tables, &listing)
-                .await?;
+            TemporaryStream::copy(session, connector, route_table, delivered, tables).await?;
         while stream.position() < end && !self.has_stopped() {
-            match stream.next_with_details() {
-                Ok(Some((event, details))) => self.route(event, &details).await?,
-                Ok(None) => stream.fill(Duration::from_millis(100)).await?,
+            self.found.unread_wal = Some(stream.position()..end);
+            let read = match stream.next_with_details() {
+                Ok(Some((event, details))) => self.route(event, &details).await,
+                Ok(None) => stream.fill(Duration::from_millis(100)).await,
+                Err(failure) => Err(failure),
+            };
+            match read {
                 Err(failure) if failure.class() == Class::Poison && !self.tolerates => {
                     self.add_poison(failure.event().map(str::to_owned), failure.diagnostic());
                 }
-                Err(failure) => return Err(failure),
+                Err(failure) if failure.class() == Class::Config => self.found.stop = Some(failure),
+                other => other?,
             }
         }
-        self.found.is_complete = stream.position() >= end;
+        if stream.position() >= end {
+            self.found.unread_wal = None;
+        }
         stream.close().await;
         Ok(())
     }
@@ -257,12 +311,55 @@ impl Scan {
     }
 
     fn add_poison(&mut self, id: Option<String>, reason: Diagnostic) {
-        self.found.poison.get_or_insert(PoisonEvent { id, reason });
+        self.found.poison.get_or_insert(PoisonEvent {
+            id,
+            reason,
+            is_of_snapshot: self.is_in_snapshot,
+        });
+    }
+
+    /// Takes the steps of the connector's pipeline, up to its producer.
+    async fn predict(
+        &mut self,
+        event: Event<'_>,
+        details: &Details<'_>,
+    ) -> Result<Vec<Prediction>, Failure> {
+        // The start has judged a snapshot's tables with the replica identities that it is going to set.
+        if !self.is_in_snapshot && !self.rehearsal.admits(&event, details)? {
+            return Ok(Vec::new());
+        }
+        if let Event::Relation(relation) = &event {
+            let session = &self.router.session;
+            let builder = &mut self.router.record_builder;
+            let ownership = Some(&self.rehearsal.ownership);
+            let connector = builder.connector();
+            let table = ResolvedTable::read_streamed(
+                session,
+                connector,
+                relation,
+                ownership,
+                details.stream,
+            )
+            .await?;
+            builder.bind_resolved(relation, &table)?;
+            Box::pin(self.rehearsal.bind(session, relation, &table)).await?;
+            return Ok(Vec::new());
+        }
+        let Some(item) = self.router.item(event, details).await? else {
+            return Ok(Vec::new());
+        };
+        let predictions = self.router.predict(item, details).await?;
+        if let [Prediction::Poison(poison)] = &predictions[..]
+            && let Some(failure) = self.rehearsal.intolerable(&item, poison)
+        {
+            self.found.stop = Some(failure);
+        }
+        Ok(predictions)
     }
 
     async fn route(&mut self, event: Event<'_>, details: &Details<'_>) -> Result<(), Failure> {
         let bytes = size(&event);
-        let predictions = match self.router.route(event, details).await {
+        let predictions = match self.predict(event, details).await {
             Ok(predictions) => predictions,
             Err(failure) if failure.class() == Class::Config => {
                 self.found.stop.get_or_insert(failure);

@@ -10,11 +10,11 @@ use super::topics::Topics;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::common::record::{Now, Origin, Record, wall_clock_ms};
+use crate::common::record::{Now, Origin, Record};
 use crate::config::{SnapshotMode, SourceConnector, TopicCreation, Worker};
 use crate::producer::{BatchSize, Producer, producer_options};
 use crate::publish::check::{check_source, probe};
-use crate::records::{Poison, PoisonCause, RecordBuilder};
+use crate::records::{Poison, PoisonCause};
 
 /// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,13 +30,9 @@ pub(super) async fn startup(
     if let Err(failure) = crate::registry::verify_access(&connector.routing.converters).await {
         checks.add(Subject::SchemaRegistry, Outcome::Failed(failure));
     }
-    if connector.heartbeat.interval.is_some()
-        && let Err(failure) = RecordBuilder::new(connector, "").convert_heartbeat(wall_clock_ms())
-    {
-        checks.add(Subject::Heartbeat, Outcome::Failed(failure));
-    }
     checks.add(Subject::Kafka, probe(worker, connector).await);
-    if let Some((session, source, facts)) = check_source(worker, connector, &mut checks).await {
+    if let Some((session, source, start)) = check_source(worker, connector, &mut checks).await {
+        let facts = start.map(|start| start.facts);
         changed_defaults::check_source(worker, &session, &source, facts.as_ref(), &mut checks)
             .await;
     }

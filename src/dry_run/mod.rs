@@ -97,10 +97,20 @@ impl Router {
     ) -> Result<Vec<Prediction>, Failure> {
         match self.item(event, details).await? {
             None => Ok(Vec::new()),
-            Some(item) if self.publishes_changes => {
-                self.change_event(&item, details, wall_clock_us()).await
-            }
-            Some(item) => Ok(Vec::from_iter(self.outbox_event(item).await?)),
+            Some(item) => self.predict(item, details).await,
+        }
+    }
+
+    /// [`Router::route`] for the result of [`Router::item`].
+    async fn predict(
+        &mut self,
+        item: Item<'_>,
+        details: &Details<'_>,
+    ) -> Result<Vec<Prediction>, Failure> {
+        if self.publishes_changes {
+            self.change_event(&item, details, wall_clock_us()).await
+        } else {
+            Ok(Vec::from_iter(self.outbox_event(item).await?))
         }
     }
 

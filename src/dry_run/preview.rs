@@ -82,7 +82,8 @@ async fn read_tables(
     }
     let losses = listing.losses(&router.session, connector, route_table);
     let withheld = Vec::from_iter(losses.await?.iter().map(|loss| loss.sender));
-    for table in reader.leave_out(&withheld) {
+    let left_out = reader.leave_out(&withheld);
+    for table in &left_out {
         let warning = Diagnostic::new(format!(
             "{table} is left out, because a mask or filter no longer applies to it"
         ))
@@ -99,7 +100,8 @@ async fn read_tables(
             None => reader.fill().await?,
         }
     }
-    if reader.progress().rows == 0 {
+    // A table that is left out may well have rows.
+    if reader.progress().rows == 0 && left_out.is_empty() {
         note!("there are no rows; if they are deleted at once, use --follow");
     }
     reader.close().await;

@@ -12,6 +12,8 @@ use crate::common::error::Failure;
 pub(super) enum Backend {
     Kafka(Box<KafkaStore>),
     File(FileStore),
+    /// Has nothing, and discards what is written.
+    Detached,
 }
 
 impl Backend {
@@ -19,6 +21,7 @@ impl Backend {
         match self {
             Backend::Kafka(store) => store.read(scope).await,
             Backend::File(store) => store.read_all().await,
+            Backend::Detached => Ok(StoreContents::default()),
         }
     }
 
@@ -27,6 +30,7 @@ impl Backend {
         match self {
             Backend::Kafka(store) => store.write(draft).await,
             Backend::File(store) => store.write(draft.map(Draft::into_members)).await,
+            Backend::Detached => Ok(()),
         }
     }
 
@@ -40,6 +44,7 @@ impl Backend {
                 store.write_kept(value.as_bytes()).await
             }
             Backend::File(store) => store.write_kept(members).await,
+            Backend::Detached => Ok(()),
         }
     }
 
@@ -48,6 +53,7 @@ impl Backend {
         match self {
             Backend::Kafka(store) => String::from_utf8_lossy(&store.tables_key).into_owned(),
             Backend::File(store) => store.tables_key.clone(),
+            Backend::Detached => String::new(),
         }
     }
 
@@ -56,6 +62,7 @@ impl Backend {
         match self {
             Backend::Kafka(store) => store.delete(of_all).await,
             Backend::File(store) => store.write(None).await,
+            Backend::Detached => Ok(()),
         }
     }
 }

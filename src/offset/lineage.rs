@@ -58,6 +58,8 @@ pub(crate) struct LoadedOffsets {
     pub(crate) others: Vec<OtherOffset>,
     /// The checksum of the connector's configured hosts.
     pub(super) host: Option<u32>,
+    /// The ledger of topics that the last reset has kept.
+    kept_topics: Option<Arc<str>>,
 }
 
 /// The offset from which a connector continues.
@@ -70,6 +72,8 @@ pub(crate) struct Lineage {
     /// The connector has no offset, and a [possible owner](LoadedOffsets::possible_owners) of its slot has not
     /// finished its snapshot.
     pub(crate) follows_unfinished_snapshot: bool,
+    /// The ledger of topics that the last reset has kept.
+    pub(super) kept_topics: Option<Arc<str>>,
 }
 
 /// Orders the offsets of a slot from the oldest to the newest.
@@ -89,6 +93,7 @@ impl LoadedOffsets {
             own: None,
             others: Vec::new(),
             host: None,
+            kept_topics: None,
         }
     }
 
@@ -98,6 +103,7 @@ impl LoadedOffsets {
         Lineage {
             here: self.here.identity.clone(),
             offset: self.own.clone(),
+            kept_topics: self.kept_topics.clone(),
             follows_unfinished_snapshot: stored.is_none()
                 && self
                     .possible_owners()
@@ -208,6 +214,7 @@ impl OffsetStore {
             own: self.loaded.clone(),
             others: self.others.clone(),
             host: self.state.stamp.host,
+            kept_topics: self.kept_topics.clone(),
         }
     }
 
@@ -318,6 +325,7 @@ mod tests {
             own: None,
             others,
             host: Some(1),
+            kept_topics: None,
         }
     }
 

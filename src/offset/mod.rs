@@ -172,6 +172,20 @@ impl OffsetStore {
         }
     }
 
+    /// A store with the state that a start would take from `lineage`. It writes nothing, so a command can run the
+    /// start's own functions on it.
+    pub(crate) fn detached(
+        connector: &SourceConnector,
+        lineage: &Lineage,
+        ownership: Ownership,
+    ) -> Self {
+        let mut store = Self::new(connector, Backend::Detached);
+        store.loaded.clone_from(&lineage.offset);
+        store.kept_topics.clone_from(&lineage.kept_topics);
+        store.continue_from(lineage, ownership);
+        store
+    }
+
     fn new(connector: &SourceConnector, backend: Backend) -> Self {
         Self {
             connector: connector.name.clone(),
@@ -465,7 +479,7 @@ impl OffsetStore {
     pub(crate) async fn repeat_tables_record(&self) -> Result<(), Failure> {
         match &self.backend {
             Backend::Kafka(store) => store.repeat_tables_record().await,
-            Backend::File(_) => Ok(()),
+            Backend::File(_) | Backend::Detached => Ok(()),
         }
     }
 
@@ -473,7 +487,7 @@ impl OffsetStore {
     pub(crate) fn size_warning(&self) -> Option<String> {
         match &self.backend {
             Backend::Kafka(store) => store.size_warning(),
-            Backend::File(_) => None,
+            Backend::File(_) | Backend::Detached => None,
         }
     }
 
@@ -482,6 +496,7 @@ impl OffsetStore {
         match &self.backend {
             Backend::Kafka(store) => store.describe(),
             Backend::File(store) => store.describe(),
+            Backend::Detached => "memory".to_owned(),
         }
     }
 }

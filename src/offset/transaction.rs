@@ -71,7 +71,7 @@ impl OffsetStore {
     fn topic_store(&self) -> Result<&KafkaStore, Failure> {
         match &self.backend {
             Backend::Kafka(store) => Ok(store),
-            Backend::File(_) => Err(Failure::config(
+            Backend::File(_) | Backend::Detached => Err(Failure::config(
                 "exactly-once delivery needs an offsets topic, because a file cannot join a \
                  Kafka transaction; set offset.storage.topic",
             )),

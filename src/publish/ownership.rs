@@ -28,10 +28,7 @@ pub(super) async fn track_renames(
     ownership: &Ownership,
     telemetry: &Telemetry,
 ) -> Result<SourceConnector, Failure> {
-    let (found, ordinary, until) = Inventory::read_with_kinds(catalog, connector, known).await?;
-    ownership.add_unpartitioned(ordinary);
-    ownership.settle(known, found.own, found.former, until);
-    let following = follow_outboxes(connector, route_table, found.renamed.clone());
+    let (following, found) = follow_renames(catalog, connector, known, ownership).await?;
     telemetry.renamed_tables(following.tables.renamed.len());
     for (schema, table) in &found.given_up {
         info!(
@@ -54,6 +51,20 @@ pub(super) async fn track_renames(
         }
     }
     Ok(following)
+}
+
+/// [`track_renames`] without its reports. Also returns what the catalog has shown.
+pub(super) async fn follow_renames(
+    catalog: Catalog<'_>,
+    connector: &SourceConnector,
+    known: &OwnTables,
+    ownership: &Ownership,
+) -> Result<(SourceConnector, Inventory), Failure> {
+    let (found, ordinary, until) = Inventory::read_with_kinds(catalog, connector, known).await?;
+    ownership.add_unpartitioned(ordinary);
+    ownership.settle(known, found.own.clone(), found.former.clone(), until);
+    let following = follow_outboxes(connector, route_table, found.renamed.clone());
+    Ok((following, found))
 }
 
 /// Reports the tables whose change events have ended with a rename. Returns the problems among them.

@@ -29,7 +29,10 @@ pub(crate) enum Purpose {
         has_lacked_publication: bool,
     },
     /// `walpost check`, which never occupies the slot.
-    Check,
+    Check {
+        /// Reading a copy of the slot has failed for lack of the publication.
+        has_lacked_publication: bool,
+    },
     /// `walpost recover --dry-run`.
     DryRecovery(RecoverOptions),
     /// A comparison of an outbox with its topics.
@@ -61,8 +64,7 @@ impl Purpose {
     fn steps(self) -> &'static [Step] {
         use Step::{Preconditions, Publication, PublicationSwitch, SlotOwner, Wal};
         match self {
-            Self::Check => &[SlotOwner, Wal, PublicationSwitch, Preconditions],
-            Self::Run { .. } | Self::DryRecovery(_) => &[
+            Self::Run { .. } | Self::Check { .. } | Self::DryRecovery(_) => &[
                 SlotOwner,
                 Wal,
                 PublicationSwitch,
@@ -251,7 +253,7 @@ impl<'s> Gatherer<'s> {
             (Step::Wal, Purpose::Run { command: None, .. }) => {
                 self.check_wal(connector, ProbedSlot::Own).await?
             }
-            (Step::Wal, Purpose::Check) => {
+            (Step::Wal, Purpose::Check { .. }) => {
                 self.check_wal(connector, ProbedSlot::TemporaryCopy).await?
             }
             (Step::Wal, _) => {
@@ -280,10 +282,29 @@ impl<'s> Gatherer<'s> {
                 found.lacks_publication =
                     publication::needs_probe(facts, connector, session, has_lacked_publication)
                         .await?
-                        && publication::probe(facts, connector, session).await?;
+                        && publication::probe(facts, connector, session, ProbedSlot::Own).await?;
+            }
+            (
+                Step::Publication,
+                Purpose::Check {
+                    has_lacked_publication,
+                },
+            ) => {
+                if publication::needs_probe(facts, connector, session, has_lacked_publication)
+                    .await?
+                {
+                    found.lacks_publication = if has_lacked_publication {
+                        // Another copy would only fail at the same change.
+                        publication::probed_from(facts, connector)?.is_some()
+                    } else {
+                        publication::probe(facts, connector, session, ProbedSlot::TemporaryCopy)
+                            .await?
+                    };
+                }
             }
             (Step::Publication, _) => {
-                found.lacks_publication = publication::probe(facts, connector, session).await?
+                found.lacks_publication =
+                    publication::probe(facts, connector, session, ProbedSlot::Own).await?
             }
         }
         Ok(())

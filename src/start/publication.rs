@@ -2,7 +2,7 @@
 //!
 //! Changes from a time without the publication are a gap. The catalog cannot show one, so a start decodes the
 //! slot without confirming it: after a stream has failed that way, and before a recovery that would keep the
-//! stored offset. `check` never occupies the slot.
+//! stored offset. `check` takes the same steps with a copy of the slot.
 
 use super::decision::Policy;
 use super::{RecoverOptions, StartupFacts};
@@ -117,21 +117,29 @@ pub(super) async fn probe(
     facts: &StartupFacts,
     connector: &SourceConnector,
     session: &Session,
+    probed: ProbedSlot,
 ) -> Result<bool, Failure> {
+    let Some(at) = probed_from(facts, connector)? else {
+        return Ok(false);
+    };
+    slot_lacks_publication(session, connector, at..facts.server.wal_position, probed).await
+}
+
+/// The LSN from which a missing publication is a gap; `None` if no stream would resume.
+pub(super) fn probed_from(
+    facts: &StartupFacts,
+    connector: &SourceConnector,
+) -> Result<Option<Lsn>, Failure> {
     // A repeated snapshot keeps the slot, and reads all of it.
     let start = if facts.has_unfinished_snapshot() {
         facts.usable_slot(connector).and_then(|slot| slot.confirmed)
     } else {
         facts.offset()
     };
-    let Some(at) = start else {
-        return Ok(false);
-    };
-    if facts.is_slot_active() || facts.gap(&Policy::of(connector))?.0.is_some() {
-        return Ok(false);
+    if start.is_none() || facts.is_slot_active() || facts.gap(&Policy::of(connector))?.0.is_some() {
+        return Ok(None);
     }
-    let range = at..facts.server.wal_position;
-    slot_lacks_publication(session, connector, range, ProbedSlot::Own).await
+    Ok(start)
 }
 
 /// Turns the rejection of a changed `publication.name` into an error which says that

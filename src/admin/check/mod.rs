@@ -2,30 +2,28 @@
 
 mod changes;
 mod database;
+mod events;
 pub(crate) mod order;
 pub(crate) mod snapshot;
 mod topics;
 
-use std::collections::BTreeSet;
-
 use crate::common::check_result::{Checks, Outcome, Subject};
-use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::config::{Config, Connector, OffsetStorage, SinkConnector, SourceConnector, Worker};
 use crate::deadletter::Log;
-use crate::dry_run::backlog::Backlog;
 use crate::dry_run::changed_defaults;
 use crate::dry_run::relay::{Likeness, RelayRows, RelaySample};
 use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
-use crate::postgres::{Transactional, is_missing_publication};
-use crate::publish::check::{check_dead_letters, check_startup, probe};
+use crate::postgres::Transactional;
+use crate::publish::check::{check_dead_letters, probe};
 use crate::publish::tombstone_warnings;
 use crate::sink;
 use crate::start::listing_in;
 use crate::verify::outbox::outbox_tables;
 use changes::check_change_events;
 use database::check_database;
+use events::{CheckedSource, check_start_and_events};
 use order::check_recovery_order;
 use topics::{check_topics, topics_of_rows};
 
@@ -74,26 +72,16 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
     for text in tombstone_warnings(source) {
         checks.warn(Subject::Records, text);
     }
-    let found = check_startup(worker, source, checks).await;
-    let Some((session, source, facts)) = found.filter(|_| !checks.has_failed(Subject::Postgres))
+    let Some(CheckedSource {
+        session,
+        source,
+        facts,
+        mut topics,
+    }) = Box::pin(check_start_and_events(worker, source, checks)).await
     else {
         return;
     };
     changed_defaults::check_source(worker, &session, &source, facts.as_ref(), checks).await;
-    let mut topics = BTreeSet::new();
-    if let Some(facts) = &facts {
-        match Backlog::read(worker, &source, facts, BTreeSet::new()).await {
-            Ok(backlog) => {
-                checks.add(Subject::Events, backlog_outcome(&backlog, &source));
-                topics = backlog.topics;
-            }
-            Err(failure) if is_missing_publication(&failure) => {
-                let failure = Failure::of(Class::Config, &failure).coded(failure.code());
-                checks.add(Subject::Events, Outcome::Failed(failure));
-            }
-            Err(failure) => checks.add(Subject::Events, Outcome::not_checked(&failure)),
-        }
-    }
     let tables = outbox_tables(&session, &source).await;
     let tables = tables.unwrap_or_else(|failure| {
         let text = failure
@@ -118,45 +106,6 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
         let sampled = check_relay_records(&source, checks).await;
         topics.extend(topics_of_rows(&session, &source, &tables, checks).await);
         check_topics(worker, &source, topics, sampled, checks).await;
-    }
-}
-
-fn backlog_outcome(backlog: &Backlog, source: &SourceConnector) -> Outcome {
-    let events = backlog.events;
-    if let Some(stop) = &backlog.stop {
-        let text = stop
-            .diagnostic()
-            .within("the connector would stop at an event");
-        return Outcome::Failed(Failure::of(stop.class(), text).coded_like(stop));
-    }
-    match backlog.describe_poison(source) {
-        Some(text) if !source.errors.tolerate => Outcome::Failed(Failure::of(Class::Poison, text)),
-        Some(mut text) if source.errors.letters_in_use().is_some() => {
-            match &backlog.dead_letter_warning {
-                Some(warning) => {
-                    text.summary = format!("{}, but {warning}", text.summary);
-                    Outcome::warning(text)
-                }
-                None if backlog.is_complete => Outcome::Noted(text),
-                None => {
-                    Outcome::not_checked(format!("the events after the first {events}; {text}"))
-                }
-            }
-        }
-        Some(text) => Outcome::warning(text),
-        None if backlog.has_new_schema => {
-            Outcome::not_checked("events whose Avro schema is not registered yet")
-        }
-        None if backlog.has_unknown_limit => {
-            Outcome::not_checked("the sizes of events whose topic does not exist yet")
-        }
-        None if backlog.is_complete && backlog.has_unread_slot => {
-            Outcome::not_checked("the events in the slot, which follow the snapshot")
-        }
-        None if backlog.is_complete => {
-            Outcome::Passed(format!("{events} to deliver, none is poison"))
-        }
-        None => Outcome::not_checked(format!("the events to deliver after the first {events}")),
     }
 }
 

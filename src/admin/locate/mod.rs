@@ -139,7 +139,7 @@ async fn find_poison(
     if ids.is_empty() || connector.errors.tolerate || facts.is_slot_active() {
         return;
     }
-    let backlog = match Backlog::read(worker, connector, facts, ids).await {
+    let backlog = match Backlog::search(worker, connector, facts, ids).await {
         Ok(backlog) => backlog,
         Err(error) => return note!(%error, "cannot look for a poison event"),
     };

@@ -1,21 +1,20 @@
 //! Tries what the start of a source needs, and changes nothing. For `check`, `init` and `shadow`.
 
 pub(crate) mod broker;
+pub(crate) mod plan;
+pub(crate) mod rehearsal;
 pub(crate) mod repetition;
-
-use std::sync::Arc;
 
 use super::database_reset::DatabaseReset;
 use super::key_refusals::JudgedTables;
 use super::ownership;
-use super::partitioning::verify_partitioner;
-use super::startup::probes::{late_tables_of, plan_with_probes};
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
 use super::table_findings::TableFindings;
 use super::unseen_columns::TypeReview;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
+use crate::common::record::wall_clock_ms;
 use crate::common::text::counted;
 use crate::config::{DeadLetters, SnapshotMode, SourceConnector, Worker};
 use crate::deadletter::Log;
@@ -23,19 +22,16 @@ use crate::kafka::{Inspector, TransportMode};
 use crate::offset::OffsetStore;
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits, probe_transport, producer_options};
-use crate::records::{route_table, verify_hidden};
+use crate::records::{RecordBuilder, route_table, verify_hidden};
 use crate::source::tables::Review;
 use crate::source::{
     Catalog, Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
-    SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot,
-    check_snapshot_and_partitions, find_table_wait, follow_outboxes, name_warnings,
+    SYNCHRONOUS_STANDBY, Server, check_snapshot, find_table_wait, follow_outboxes, name_warnings,
 };
-use crate::start::{
-    Decision, Gatherer, Purpose, Request, SlotAction, Start, StartupFacts, Step, known_in,
-    listing_in,
-};
-use crate::verify::outbox::{Comparison, RowState};
+use crate::start::{Gatherer, Purpose, StartupFacts, Step, known_in, listing_in};
+use crate::verify::outbox::Comparison;
 use broker::{check_transaction_timeout, topic_creation_warning};
+use plan::{CheckedStart, check_plan};
 use repetition::{add_preflight_outcome, is_part_of_failure, without_repeated_steps};
 
 /// Checks all that a source needs. `checks` already has the result of [`probe`]. Returns what
@@ -44,25 +40,31 @@ pub(crate) async fn check_source(
     worker: &Worker,
     connector: &SourceConnector,
     checks: &mut Checks,
-) -> Option<(Session, SourceConnector, Option<StartupFacts>)> {
+) -> Option<(Session, SourceConnector, Option<CheckedStart>)> {
     if !checks.has_failed(Subject::Kafka)
         && let Some(warning) = topic_creation_warning(connector).await
     {
         checks.warn(Subject::Topics, warning);
     }
-    check_startup(worker, connector, checks).await
+    check_startup(worker, connector, false, checks).await
 }
 
-/// Returns a session, the connector with that server and the current names of its tables, and the facts
-/// of its start, if they could be read.
+/// Returns a session, the connector with that server and the current names of its tables, and its start,
+/// if that could be planned. See [`Purpose::Check`] for `has_lacked_publication`.
 pub(crate) async fn check_startup(
     worker: &Worker,
     connector: &SourceConnector,
+    has_lacked_publication: bool,
     checks: &mut Checks,
-) -> Option<(Session, SourceConnector, Option<StartupFacts>)> {
+) -> Option<(Session, SourceConnector, Option<CheckedStart>)> {
     let kafka_answers = !checks.has_failed(Subject::Kafka);
     if kafka_answers {
         check_transaction_timeout(connector, checks).await;
+    }
+    if connector.heartbeat.interval.is_some()
+        && let Err(failure) = RecordBuilder::new(connector, "").convert_heartbeat(wall_clock_ms())
+    {
+        checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }
     let opened = Session::open(&connector.database, "check").await;
     let session = opened
@@ -70,7 +72,10 @@ pub(crate) async fn check_startup(
         .ok()?;
     let mut connector = check_server(&session, connector, checks).await;
     let mut gathering = if kafka_answers {
-        Some(Box::pin(Gatherer::read(worker, &connector, &session, Purpose::Check)).await)
+        let purpose = Purpose::Check {
+            has_lacked_publication,
+        };
+        Some(Box::pin(Gatherer::read(worker, &connector, &session, purpose)).await)
     } else {
         None
     };
@@ -148,16 +153,12 @@ pub(crate) async fn check_startup(
     }
     check_objects(worker, &session, &connector, &earlier, checks).await;
     let gathered = match gathering {
-        Some(Ok(gatherer)) => Some(gatherer.finish(&connector).await),
+        Some(Ok(gatherer)) => Some(finish(gatherer, &connector, checks).await),
         Some(Err(failure)) => Some(Err(failure)),
         None => None,
     };
-    let facts = match gathered {
-        Some(Ok(facts)) => {
-            let outcome = decision(&connector, &session, &facts, checks).await;
-            checks.add(Subject::Startup, outcome);
-            (!checks.has_failed(Subject::Startup)).then_some(facts)
-        }
+    let start = match gathered {
+        Some(Ok(facts)) => check_plan(&connector, &session, facts, checks).await,
         Some(Err(failure)) => {
             checks.add(Subject::Startup, Outcome::Failed(failure));
             None
@@ -172,7 +173,23 @@ pub(crate) async fn check_startup(
             None
         }
     };
-    Some((session, connector, facts))
+    Some((session, connector, start))
+}
+
+/// Runs the remaining steps. The last one needs a copy of the slot, which a start does not.
+async fn finish(
+    mut gatherer: Gatherer<'_>,
+    connector: &SourceConnector,
+    checks: &mut Checks,
+) -> Result<StartupFacts, Failure> {
+    gatherer.run_through(Step::Preconditions, connector).await?;
+    if let Err(failure) = gatherer.run_through(Step::Publication, connector).await {
+        let text = failure
+            .diagnostic()
+            .within("whether the publication was missing for a time");
+        checks.add(Subject::Startup, Outcome::not_checked(text));
+    }
+    gatherer.finish(connector).await
 }
 
 /// A warning if `run` would wait for a table.
@@ -437,78 +454,6 @@ pub(crate) async fn check_dead_letters(
     } else {
         Outcome::Passed(format!("would create topic {:?}", topics.topic))
     })
-}
-
-/// What `run` would do now.
-async fn decision(
-    connector: &SourceConnector,
-    session: &Session,
-    facts: &StartupFacts,
-    checks: &mut Checks,
-) -> Result<Outcome, Failure> {
-    if connector.change_events.is_some()
-        && let Some(offset) = &facts.lineage.offset
-    {
-        let ledger = offset.topics();
-        let known = known_in(facts);
-        Box::pin(verify_partitioner(connector, &ledger, &known)).await?;
-    }
-    let late_tables = late_tables_of(facts, &Arc::new(connector.clone()));
-    let request = Request::dry_run(connector, None);
-    let plan = plan_with_probes(session, facts, &request, &late_tables).await?;
-    let decision = match plan.start {
-        Start::Decided(decision) => decision,
-        Start::Recover(recovery) => {
-            let reason = recovery.reason.clone();
-            let recovered = recovery.dry_run(session, &late_tables).await?;
-            if let Some(id) = &recovered.report.poison_id
-                && !connector.errors.tolerate
-            {
-                return Err(Failure::poison(format!(
-                    "{reason}; the recovery would stop at event {id:?}, which cannot be routed or which \
-                     Kafka would reject"
-                ))
-                .detail(
-                    "Correct its row or the topic's limits, or set errors.tolerance=all and \
-                     errors.deadletterqueue.topic.name.",
-                ));
-            }
-            let rows = counted(recovered.report.count(RowState::Missing), "row", "rows");
-            let text = format!("{reason}; would recover {rows}, then stream");
-            return Ok(Outcome::warning(text));
-        }
-    };
-    if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
-        check_snapshot_and_partitions(session, connector, known_in(facts).detached()).await?;
-    } else if let Some(loss) = plan
-        .existing_rows_loss
-        .or(facts.stored_existing_rows_loss())
-    {
-        checks.warn(Subject::Startup, loss.warning());
-    }
-    Ok(Outcome::Passed(match decision {
-        Decision::Stop(failure) => return Err(failure),
-        Decision::Create { snapshot } => return Ok(Outcome::WouldCreateSlot { snapshot }),
-        Decision::Adopt { at } => {
-            format!("would stream from the slot's confirmed LSN, {}", at.lsn())
-        }
-        Decision::Resume { at, .. } => format!("would resume from {}", at.lsn()),
-        Decision::Wait { holder } => {
-            if let SlotHolder::Unidentified = SlotHolder::verify(session, connector).await? {
-                checks.warn(Subject::Startup, UNIDENTIFIED_HOLDER);
-            }
-            format!("would wait as standby: the slot is in use by {holder}")
-        }
-        Decision::SnapshotAgain { reason, .. }
-            if matches!(plan.slot, SlotAction::Supplement(_)) =>
-        {
-            format!("would take a snapshot: {reason}")
-        }
-        Decision::SnapshotAgain { reason, .. } => {
-            format!("would start the snapshot again: {reason}")
-        }
-        Decision::Done => "nothing left to do in snapshot.mode=initial_only".to_owned(),
-    }))
 }
 
 /// Checks what recovery and verification need. There is nothing to report while no topic exists.

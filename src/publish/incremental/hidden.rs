@@ -30,8 +30,9 @@ impl IncrementalSnapshots {
             return Ok(());
         };
         let plan = &planned.plan;
-        pipeline.keys.verify_chunks(plan)?;
+        pipeline.guards.keys.verify_chunks(plan)?;
         pipeline
+            .guards
             .hidden
             .verify_chunks(plan.oid, &plan.relation, &plan.resolved)
     }

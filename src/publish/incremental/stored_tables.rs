@@ -51,7 +51,7 @@ pub(in crate::publish) async fn adopt_tables(
         let mut known = comparison.known;
         known
             .all_types
-            .clone_from(&ready.pipeline.hidden.unseen.all_types);
+            .clone_from(&ready.pipeline.guards.hidden.unseen.all_types);
         if start == StreamStart::Snapshot {
             comparison.findings.omit_unsent_rows();
         }

@@ -172,7 +172,7 @@ impl Pipeline {
         let outcome = outcome.and(self.verify_slot(events, session).await);
         // Seal the batch after a failure too, to keep the transactions before it.
         let mut unfinished = events.unfinished();
-        if self.is_holding_event() || self.hidden.has_stopped || self.keys.has_stopped {
+        if self.is_holding_event() || self.guards.has_stopped() {
             unfinished.read = unfinished.read_but_last;
         }
         self.position.unfinished = unfinished;
@@ -205,10 +205,8 @@ impl Pipeline {
                     );
                     let table = events.with_keepalive(table).await?;
                     self.bind(&relation, &table)?;
-                    let watched = self.hidden.bind(session, &relation, &table);
-                    events.with_keepalive(watched).await?;
-                    let keyed = self.keys.bind(session, &relation, &table);
-                    events.with_keepalive(keyed).await?;
+                    let guarded = self.guards.bind(session, &relation, &table);
+                    events.with_keepalive(guarded).await?;
                     let connector = self.record_builder.connector();
                     let kept = self.vanished.bind(session, connector, &relation, &table);
                     events.with_keepalive(kept).await?;
@@ -240,7 +238,7 @@ impl Pipeline {
             self.position.reached = batch.last;
         }
         if let Some(end) = batch.last {
-            self.hidden.guard.advance(end.lsn());
+            self.guards.advance(end.lsn());
         }
         self.committer
             .on_batch_sealed(&self.position, &self.sender.producer);

@@ -12,7 +12,7 @@ use crate::source::row::Relation;
 
 /// The columns that a router needs, and that the rows being read lack or have with a wrong type, if the catalog does
 /// too or if the column was renamed. A row that is merely older than its column is ordinary poison.
-pub(super) struct UnusableColumns {
+pub(in crate::publish) struct UnusableColumns {
     connector: Arc<SourceConnector>,
     /// By table OID and column name, what is wrong with the column.
     faults: HashMap<u32, HashMap<String, ColumnFault>>,
@@ -26,14 +26,14 @@ struct ColumnFault {
 }
 
 impl UnusableColumns {
-    pub(super) fn new(connector: Arc<SourceConnector>) -> Self {
+    pub(in crate::publish) fn new(connector: Arc<SourceConnector>) -> Self {
         Self {
             connector,
             faults: HashMap::new(),
         }
     }
 
-    pub(super) fn bind(&mut self, relation: &Relation, table: &ResolvedTable) {
+    pub(in crate::publish) fn bind(&mut self, relation: &Relation, table: &ResolvedTable) {
         let Ok(router) = router_of(&self.connector, &relation.schema, &relation.table) else {
             self.faults.remove(&relation.oid);
             return;
@@ -75,7 +75,7 @@ impl UnusableColumns {
 
     /// The error for `poison`, with a configuration error as its cause if its column is unusable. Its class is
     /// poison either way, so that the next start resumes at this row even within a transaction.
-    pub(super) fn failure(&self, item: &Item<'_>, mut poison: Poison) -> Failure {
+    pub(in crate::publish) fn failure(&self, item: &Item<'_>, mut poison: Poison) -> Failure {
         match self.fault(item, &poison) {
             Some(fault) => {
                 // That remedy is for a row that is older than its column, and would drop this row's value.
@@ -86,7 +86,7 @@ impl UnusableColumns {
         }
     }
 
-    pub(super) fn is_at_fault(&self, item: &Item<'_>, poison: &Poison) -> bool {
+    pub(in crate::publish) fn is_at_fault(&self, item: &Item<'_>, poison: &Poison) -> bool {
         self.fault(item, poison).is_some()
     }
 

@@ -12,7 +12,6 @@ use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::OffsetStore;
 use crate::postgres::Session;
-use crate::publish::context::Context;
 use crate::publish::tasks::publication::TableLog;
 use crate::publish::unseen_columns::UnseenColumns;
 use crate::records::{ExposedColumn, exposed_columns, route_table, verify_hidden};
@@ -22,7 +21,7 @@ use crate::source::{LostRestriction, ResolvedTable};
 
 pub(in crate::publish) struct HiddenColumns {
     connector: Arc<SourceConnector>,
-    log: TableLog,
+    log: Option<TableLog>,
     pub(in crate::publish) guard: Arc<NameGuard>,
     pub(in crate::publish) unseen: UnseenColumns,
     /// By OID, the tables whose next row needs a check.
@@ -39,12 +38,16 @@ enum Watch {
 }
 
 impl HiddenColumns {
-    pub(super) fn new(context: &Context, store: Arc<OffsetStore>) -> Self {
-        let connector = Arc::clone(&context.connector);
+    pub(super) fn new(
+        connector: &Arc<SourceConnector>,
+        log: Option<TableLog>,
+        store: Arc<OffsetStore>,
+    ) -> Self {
+        let connector = Arc::clone(connector);
         Self {
             guard: Arc::new(NameGuard::new(Arc::clone(&connector), route_table, store)),
             connector,
-            log: context.table_log.clone(),
+            log,
             unseen: UnseenColumns::default(),
             watched: FastMap::default(),
             has_stopped: false,
@@ -139,8 +142,9 @@ impl HiddenColumns {
         if loss.stops_connector() {
             return LostRestriction::stop(&self.connector, &[loss]).map_or(Ok(()), Err);
         }
-        self.log
-            .warn_once(LogCode::TableWithheld, loss.published_anyway());
+        if let Some(log) = &self.log {
+            log.warn_once(LogCode::TableWithheld, loss.published_anyway());
+        }
         Ok(())
     }
 }

@@ -15,7 +15,6 @@ use crate::common::record::FastMap;
 use crate::config::SourceConnector;
 use crate::observability::MarkCause;
 use crate::postgres::Session;
-use crate::publish::context::Context;
 use crate::publish::key_refusals::{
     JudgedTables, identity_steps, key_refusal, topic_refusal, with_identity_steps, with_new_topic,
 };
@@ -30,7 +29,7 @@ use crate::source::{Catalog, ResolvedTable};
 
 pub(in crate::publish) struct KeyGuard {
     connector: Arc<SourceConnector>,
-    log: TableLog,
+    log: Option<TableLog>,
     /// The end of the WAL when the attempt began.
     start: Lsn,
     /// By OID, the names that the tables had then.
@@ -64,31 +63,25 @@ enum TableProgress {
 }
 
 impl KeyGuard {
-    pub(super) fn new(context: &Context) -> Self {
+    /// Call this before a listing stores the present topics.
+    pub(super) fn new(
+        connector: &Arc<SourceConnector>,
+        log: Option<TableLog>,
+        start: Lsn,
+        judged: JudgedTables,
+        stored_topics: HashMap<u32, u32>,
+    ) -> Self {
         Self {
-            connector: Arc::clone(&context.connector),
-            log: context.table_log.clone(),
-            start: Lsn::MIN,
-            names: HashMap::new(),
-            stored_topics: HashMap::new(),
-            owners: TopicOwners::default(),
+            connector: Arc::clone(connector),
+            log,
+            start,
+            names: judged.senders.into_iter().collect(),
+            stored_topics,
+            owners: judged.owners,
             watched: FastMap::default(),
             published: HashSet::new(),
             has_stopped: false,
         }
-    }
-
-    /// Call this before a listing stores the present topics.
-    pub(in crate::publish) fn begin(
-        &mut self,
-        start: Lsn,
-        judged: JudgedTables,
-        stored_topics: HashMap<u32, u32>,
-    ) {
-        self.start = start;
-        self.names = judged.senders.into_iter().collect();
-        self.owners = judged.owners;
-        self.stored_topics = stored_topics;
     }
 
     pub(super) async fn bind(
@@ -178,7 +171,7 @@ impl KeyGuard {
             if !(was_waiting && is_renamed) {
                 return Err(topic_refusal(oid, name, &shared));
             }
-            warn_of_skipping(&self.log, LogCode::TablesShareTopic, name);
+            warn_of_skipping(self.log.as_ref(), LogCode::TablesShareTopic, name);
             table.progress = TableProgress::Skipping;
             return Ok(false);
         }
@@ -189,7 +182,7 @@ impl KeyGuard {
                 if self.published.contains(&oid) {
                     causes.insert((oid, MarkCause::ChangesUnpublished), change.lsn);
                 }
-                warn_of_skipping(&self.log, LogCode::KeyUnreliable, name);
+                warn_of_skipping(self.log.as_ref(), LogCode::KeyUnreliable, name);
                 table.progress = TableProgress::Skipping;
                 return Ok(false);
             }
@@ -228,7 +221,10 @@ impl KeyGuard {
     }
 }
 
-fn warn_of_skipping(log: &TableLog, code: LogCode, name: &TableName) {
+fn warn_of_skipping(log: Option<&TableLog>, code: LogCode, name: &TableName) {
+    let Some(log) = log else {
+        return;
+    };
     let warning = format!(
         "skipping the waiting changes of {}.{} that could replace or delete other rows; its new topic is complete \
          after a snapshot",

@@ -2,9 +2,10 @@
 
 mod batches;
 mod changes;
-mod columns;
+pub(super) mod columns;
 pub(super) mod counters;
 pub(super) mod dead_letters;
+pub(super) mod guards;
 mod held;
 mod hidden;
 mod keys;
@@ -23,9 +24,8 @@ use std::time::Duration;
 use tracing::info;
 
 pub(super) use batches::OffsetProgress;
+use guards::Guards;
 use held::HeldRecord;
-use hidden::HiddenColumns;
-use keys::KeyGuard;
 use poison::PoisonHandler;
 use sender::Sender;
 pub(super) use slot_guard::Exclusion;
@@ -124,8 +124,7 @@ pub(super) struct Pipeline {
     tombstones: TombstoneReporter,
     vanished: vanished::VanishedValues,
     poison: PoisonHandler,
-    pub(super) hidden: HiddenColumns,
-    pub(super) keys: KeyGuard,
+    pub(super) guards: Guards,
     held: Option<HeldRecord>,
     pub(super) sender: Sender,
     slot_guard: Option<SlotGuard>,
@@ -162,6 +161,7 @@ impl Pipeline {
         learned: &Learned,
         mut producer: Producer,
         store: Arc<OffsetStore>,
+        guards: Guards,
         observer: EventObserver,
     ) -> Self {
         let publishes_changes = context.connector.change_events.is_some();
@@ -180,8 +180,7 @@ impl Pipeline {
             drop_reporter: DropReporter::new(context),
             tombstones: TombstoneReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
-            hidden: HiddenColumns::new(context, Arc::clone(&store)),
-            keys: KeyGuard::new(context),
+            guards,
             held: None,
             vanished: vanished::VanishedValues::default(),
             sender: Sender::new(producer, context.telemetry.clone(), context.losses.clone()),
@@ -222,13 +221,8 @@ impl Pipeline {
             let Some((event, details)) = events.next_event()? else {
                 return Ok(None);
             };
-            self.hidden.on_event(&event)?;
-            if self.publishes_changes
-                && let Event::Change(change) = &event
-                && !self
-                    .keys
-                    .admits(change, &details, &mut self.drop_reporter.causes)?
-            {
+            let causes = &mut self.drop_reporter.causes;
+            if !self.guards.admits(&event, &details, causes)? {
                 continue;
             }
             self.record_builder.count(&event);

@@ -59,7 +59,7 @@ impl Pipeline {
             let Some((event, details)) = source.next_with_details()? else {
                 return Ok(NextEvent::NotReceived);
             };
-            self.hidden.on_event(&event)?;
+            self.guards.hidden.on_event(&event)?;
             match event {
                 Event::Commit(_) => return Ok(NextEvent::Harmless),
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
@@ -77,7 +77,7 @@ impl Pipeline {
                     let table = source.with_keepalive(table).await?;
                     self.record_builder.bind_resolved(&relation, &table)?;
                     self.poison.columns.bind(&relation, &table);
-                    let watched = self.hidden.bind(session, &relation, &table);
+                    let watched = self.guards.hidden.bind(session, &relation, &table);
                     source.with_keepalive(watched).await?;
                 }
                 Event::Change(change) => break (Item::Change(change), details),

@@ -298,7 +298,8 @@ impl PendingSnapshot {
     ) -> Result<Self, Failure> {
         let connector = &context.connector;
         let permit = slot_creation::wait_for_permit(context).await;
-        let effective = snapshot::effective_connector(context, ready).await?;
+        let effective =
+            snapshot::effective_connector(&ready.session, connector, &ready.facts).await?;
         check_snapshot(&ready.session, &effective).await?;
         slot_creation::drop_if_replaced(context, &ready.session, action).await?;
         publication::prepare(context, ready, true).await?;

@@ -9,7 +9,7 @@ mod open_stream;
 pub(super) mod probes;
 mod slot_creation;
 mod slot_replay;
-mod snapshot;
+pub(super) mod snapshot;
 mod source_time;
 pub(super) mod table_wait;
 pub(super) mod wait;
@@ -21,11 +21,9 @@ use tokio::time::Instant;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
-use super::incremental::{adopt_types, stored_listing, stored_topics};
-use super::key_refusals::JudgedTables;
 use super::observers::EventObserver;
-use super::partitioning::verify_partitioner;
 use super::pipeline::Pipeline;
+use super::pipeline::guards::{GuardedStart, Guards};
 use super::stream::RunningStream;
 use super::tasks::AttemptTasks;
 use super::{Recovered, ownership, possible_loss};
@@ -37,11 +35,9 @@ use crate::common::lsn::Lsn;
 use crate::config::{NamedEntry, SourceConnector};
 use crate::offset::{ExistingRowsLoss, OffsetStore, PossibleLoss};
 use crate::postgres::{Session, identifier};
-use crate::records::route_table;
-use crate::source::tables::Review;
 use crate::source::{Catalog, CatalogListing, Foreign, Replication, SetupLock, unmatched_entries};
 use crate::start::slot_owner::OwnerWarning;
-use crate::start::{Plan, StartupFacts, known_in, slot_without_offset};
+use crate::start::{Plan, StartupFacts, slot_without_offset};
 use crate::verify::outbox::horizon::HorizonSampler;
 use claim::Claim;
 use wait::{Opened, combine_failures};
@@ -131,42 +127,28 @@ impl Prepared {
         let listing = CatalogListing::read(&opened.session, &context.connector).await?;
         let catalog = Catalog::listed(&opened.session, &listing);
         let connector = Arc::new(look_up_names(context, learned, catalog).await?);
-        let earlier = stored_listing(&opened.store);
-        let review = Box::pin(Review::read(catalog, &connector, route_table, &earlier)).await?;
-        if connector.change_events.is_some() {
-            let known = known_in(&facts);
-            Box::pin(verify_partitioner(
-                &connector,
-                opened.store.topics(),
-                &known,
-            ))
-            .await?;
-        }
-        let mut judged = Box::pin(JudgedTables::read(catalog, &connector)).await?;
-        let refusals = std::mem::take(&mut judged.refusals);
-        // After a reconnect, events keep flowing up to the first wrong record.
-        if !learned.has_streamed && !refusals.is_empty() {
-            return Err(combine_failures(refusals));
-        }
-        let position = facts.server.wal_position;
-        let all_types = Box::pin(adopt_types(
-            &opened.session,
-            &connector,
-            &opened.store,
-            position,
-        ))
-        .await?;
-        claim.wait.stop_waiting();
-        record_plan(context, &opened.store, &facts, plan);
         let store = Arc::new(opened.store);
+        let start = GuardedStart {
+            configured: &context.connector,
+            connector: &connector,
+            facts: &facts,
+            store: &store,
+            log: Some(context.table_log.clone()),
+            is_reconnect: learned.has_streamed,
+        };
+        let guards = Box::pin(Guards::start(catalog, start)).await?;
+        claim.wait.stop_waiting();
+        record_plan(context, &store, &facts, plan);
         let late_tables = context.late_tables(&connector, facts.server.version);
         let observer = EventObserver::new(context, late_tables.clone());
-        let mut pipeline = Pipeline::new(context, learned, producer, Arc::clone(&store), observer);
-        pipeline.hidden.unseen.all_types = all_types;
-        pipeline.keys.begin(position, judged, stored_topics(&store));
-        if let Some(review) = review {
-            Box::pin(pipeline.hidden.guard.start(&opened.session, review)).await?;
-        }
+        let pipeline = Pipeline::new(
+            context,
+            learned,
+            producer,
+            Arc::clone(&store),
+            guards,
+            observer,
+        );
         let preflight = opened.preflight;
         Ok(Self {
             connector,

@@ -29,6 +29,7 @@ use crate::source::row::{Details, Event};
 use crate::source::{
     ChangeSnapshot, ChangedTables, OutboxReader, SnapshotProgress, SnapshotReader, is_change_table,
 };
+use crate::start::StartupFacts;
 use crate::verify::outbox::leave_out_slot_rows;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,7 +61,7 @@ pub(super) async fn take(
     time_us: Option<i64>,
     withheld: &[u32],
 ) -> Result<Option<Stored>, Failure> {
-    let connector = &effective_connector(context, ready).await?;
+    let connector = &effective_connector(&ready.session, &context.connector, &ready.facts).await?;
     report_state(context);
     let snapshot_name = match view {
         TableView::Exported(name) => Some(name),
@@ -148,18 +149,19 @@ async fn topics_of_rows(
 
 /// The connector as the snapshot applies it. Tables without a configured statement get one that follows
 /// `mark.unsent.condition`, and no table is left out after a wait.
-pub(super) async fn effective_connector(
-    context: &Context,
-    ready: &Prepared,
+pub(crate) async fn effective_connector(
+    session: &Session,
+    connector: &SourceConnector,
+    facts: &StartupFacts,
 ) -> Result<SourceConnector, Failure> {
-    let mut connector = if ready.facts.has_waited {
-        context.connector.for_new_tables()
+    let mut connector = if facts.has_waited {
+        connector.for_new_tables()
     } else {
-        SourceConnector::clone(&context.connector)
+        connector.clone()
     };
-    if context.connector.recovery.unsent_condition.is_some() {
-        let wait = LockWait::within_query_timeout(&ready.session);
-        for table in checked_tables(&ready.session, &connector, &wait).await? {
+    if connector.recovery.unsent_condition.is_some() {
+        let wait = LockWait::within_query_timeout(session);
+        for table in checked_tables(session, &connector, &wait).await? {
             let overrides = &mut connector.snapshot.select_overrides;
             let statement = table.select_unsent();
             overrides.entry(table.label).or_insert(statement);

@@ -68,7 +68,7 @@ impl RunningStream<'_> {
         let mut stop = pin!(context.control.stop.cancelled());
         let mut server_stopping = pin!(context.monitor.server_stopping());
         let mut offset_awaited = pin!(context.monitor.offset_awaited());
-        let guard = Arc::clone(&self.pipeline.hidden.guard);
+        let guard = Arc::clone(&self.pipeline.guards.hidden.guard);
         let mut undecided = pin!(guard.stopped());
         let mut status = Timer::new();
         let mut credential_checks = interval(credentials::POLL_INTERVAL);

@@ -332,7 +332,7 @@ impl PublicationCheck {
             credentials: context.credential_source.clone(),
             ownership: context.ownership.clone(),
             store: Arc::clone(&ready.store),
-            guard: Arc::clone(&ready.pipeline.hidden.guard),
+            guard: Arc::clone(&ready.pipeline.guards.hidden.guard),
             horizon: context.observers.horizon.clone(),
             log: context.table_log.clone(),
             telemetry: context.telemetry.clone(),

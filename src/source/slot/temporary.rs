@@ -84,7 +84,8 @@ impl TemporaryStream {
         also: Option<OwnTables>,
         listing: &LastListing,
     ) -> Result<Self, Failure> {
-        require_stream(session, connector, routing, listing).await?;
+        require_stream(session, connector).await?;
+        require_publication(session, connector, routing, listing).await?;
         let slot = Slot {
             name: format!("walpost_{purpose}_{}", uuid::Uuid::new_v4().simple()),
             ..connector.slot.clone()
@@ -118,16 +119,16 @@ impl TemporaryStream {
 
     /// Reads what the connector has yet to deliver, from a copy of its slot, so that the slot itself stays
     /// free. Delivered are all commits up to `at`, the `partial` part of a transaction, and the
-    /// commits of the `recovered` tables. `tables` and `listing` are those of the offset.
+    /// commits of the `recovered` tables. `tables` are those of the offset. As for the connector, a problem of the
+    /// publication shows only at a change that it affects.
     pub(crate) async fn copy(
         session: &Session,
         connector: &SourceConnector,
         routing: RouteTable,
         (at, partial, recovered): (Lsn, Option<Partial>, Vec<(String, u64)>),
         tables: Ownership,
-        listing: &LastListing,
     ) -> Result<Self, Failure> {
-        require_stream(session, connector, routing, listing).await?;
+        require_stream(session, connector).await?;
         let (replication, name) = copy_slot(session, connector).await?;
         let options = StartOptions {
             skip: partial.filter(|partial| partial.xid.is_some()),
@@ -136,6 +137,10 @@ impl TemporaryStream {
         let mut source = replication.start(options).await?;
         source.set_routing(connector.clone().into(), routing);
         source.skip_recovered(recovered);
+        source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
+        if connector.change_events.is_some() {
+            source.yield_skipped();
+        }
         Ok(Self {
             source,
             read: ResumePoint::slot_start(at),
@@ -222,13 +227,12 @@ fn start_options(
     }
 }
 
-async fn require_stream(
+async fn require_publication(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
     listing: &LastListing,
 ) -> Result<(), Failure> {
-    check_messages(connector, session.version().await?)?;
     let name = &connector.publication.name;
     if Catalog::new(session).publication(name).await?.is_none() {
         let tables = match connector.change_events {
@@ -252,6 +256,11 @@ async fn require_stream(
     if let Some(problem) = publication_problems(session, connector, routing, listing).await? {
         return Err(Failure::of(Class::Config, problem).coded(LogCode::TableNotPublished));
     }
+    Ok(())
+}
+
+async fn require_stream(session: &Session, connector: &SourceConnector) -> Result<(), Failure> {
+    check_messages(connector, session.version().await?)?;
     // Our confirmations would release commits that no replica has.
     if Server::new(session).would_be_synchronous_standby().await? {
         return Err(Failure::config(SYNCHRONOUS_STANDBY)

@@ -98,6 +98,10 @@ fn a_dump_with_the_last_delivered_row_loses_no_event_that_only_the_slot_has() {
         .run(&["recover"])
         .expect(3)
         .says(&["the slot has events whose rows are not in the outbox"]);
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .warns(&["tries the recovery again"]);
     let mut walpost = outbox.spawn();
     walpost.wait_code("recovery_completed");
     walpost.stop();

@@ -4,6 +4,7 @@ mod decommission;
 mod gaps;
 mod grants;
 mod guards;
+mod hidden_rename;
 mod kafka_tools;
 mod messages;
 mod publication;

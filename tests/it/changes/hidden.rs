@@ -491,6 +491,10 @@ fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_ro
     let preview = run_files(&["preview"], &scene.worker(), &[&connector]).expect(0);
     assert!(!preview.stdout.contains("marker"), "{preview:?}");
     preview.says(&["public.item_c is left out"]);
+    let only_withheld = connector.clone().set("table.include.list", "public.copied");
+    let preview = run_files(&["preview"], &scene.worker(), &[&only_withheld]).expect(0);
+    assert!(!preview.text().contains("no rows"), "{preview:?}");
+    preview.says(&["public.copied is left out"]);
 
     let connector = connector
         .set(

@@ -1,7 +1,7 @@
 //! A key that is not the row is refused at the start, and stops a running connector before its first wrong record.
 
 use super::{connector, scene, summary, tail, topic};
-use crate::support::advice::{Follower, Kind};
+use crate::support::advice::{Follower, Kind, wait_for_disconnect};
 use crate::support::command::run_files;
 use crate::support::connector::write_files;
 use crate::support::table_oracle::problems;
@@ -197,4 +197,26 @@ fn a_new_table_with_the_topic_of_another_stops_the_stream_until_it_is_renamed() 
     assert_eq!(summary(tail(&scene, "a_b").complete()), "r1");
     assert_eq!(summary(&tail(&scene, &renamed).at_least(1)[..1]), "r2");
     walpost.stop();
+}
+
+#[test]
+fn check_finds_a_key_that_only_the_waiting_changes_have_outside_the_identity() {
+    let mut scene = scene("waiting_key");
+    scene.sql(
+        "alter table orders alter note set not null; create unique index notes on orders (note);
+         insert into orders values (1, 'a')",
+    );
+    let connector = connector(&scene).set("message.key.columns", "public.orders:id");
+    let (mut walpost, _) = spawn(&scene, &connector);
+    walpost.wait_streaming();
+    walpost.stop();
+    wait_for_disconnect(scene.client());
+    scene.sql(
+        "alter table orders replica identity using index notes; delete from orders;
+         alter table orders replica identity default",
+    );
+    run_files(&["check"], &scene.worker(), &[&connector])
+        .expect(2)
+        .says(&["would stop at an event", OUTSIDE]);
+    spawn(&scene, &connector).0.expect_exit(2, &[OUTSIDE]);
 }

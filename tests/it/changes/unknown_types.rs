@@ -95,6 +95,9 @@ fn a_takeover_stops_also_at_a_column_that_only_the_waiting_changes_have() {
     let texts = ["public.orders.secret", PROPERTY];
     spawn(&scene, &unset).expect_exit(2, &texts);
     scene.sql("alter table orders drop secret");
+    run_files(&["check"], &scene.worker(), &[&unset])
+        .expect(2)
+        .says(&texts);
     spawn(&scene, &unset).expect_exit(2, &texts);
 
     let files = write_files(&scene.worker(), &[&unset]);

@@ -127,8 +127,12 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
         outbox.run(&["check"]).says(&["events: 0 to deliver"]);
         outbox.scene.sql("delete from outbox");
         let always = outbox.connector.clone().set("snapshot.mode", "always");
+        // The slot follows the snapshot.
+        insert(&mut outbox, 6, "no topic", 0);
+        outbox.scene.sql("delete from outbox");
         run_files(&["check"], &outbox.worker, &[&always])
-            .says(&["events: not checked: the events in the slot"]);
+            .expect(4)
+            .says(&[&id(6), "The event is in the WAL"]);
         let copies = "select count(*) from pg_replication_slots
                       where temporary and database = current_database()";
         wait::until("the copies of the slot are gone", wait::SOON, || {

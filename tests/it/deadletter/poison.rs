@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::command::PAYLOAD_MARKER;
+use crate::support::advice::wait_for_disconnect;
+use crate::support::command::{PAYLOAD_MARKER, run_files};
 use crate::support::kafka::Options;
 use crate::support::relay::Weather;
 use crate::support::{
@@ -265,6 +266,10 @@ fn a_renamed_column_stops_a_connector_that_has_a_dead_letter_queue() {
         r#"alter table outbox rename payload to body;
            insert into outbox (aggregatetype, aggregateid, body) values ('order', 'k', '{"n": 2}')"#,
     );
+    wait_for_disconnect(scene.client());
+    run_files(&["check"], &worker, &[&new])
+        .expect(4)
+        .says(&[PAYLOAD, "Put the earlier name"]);
     Walpost::start(&worker, &[&new]).expect_exit(4, &[PAYLOAD, "Put the earlier name"]);
     Walpost::start(&worker, &[&old]).expect_exit(4, &[PAYLOAD, "Correct that property"]);
     let mut walpost = Walpost::start(&worker, &[&new]);

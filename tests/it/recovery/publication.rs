@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::support::command::run_files;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::{Postgres, Walpost, wait};
 
@@ -55,6 +56,14 @@ fn the_stream_stops_at_a_dropped_publication_with_advice_that_works() {
     for postgres in servers() {
         let mut outbox = published(postgres, "table outbox", "stop");
         recreate_publication(&mut outbox, "table outbox");
+        outbox.run(&["check"]).expect(3).says(&[GAP]);
+        let recovering = outbox
+            .connector
+            .clone()
+            .set("offset.gap.strategy", "recover");
+        run_files(&["check"], &outbox.worker, &[&recovering])
+            .expect(0)
+            .warns(&[GAP, "would recover 3 rows"]);
         outbox.spawn().expect_exit(3, &[GAP, "walpost recover"]);
         outbox.assert_exactly(1..=2);
         outbox.run(&["recover"]).expect(0);
@@ -86,6 +95,10 @@ fn a_needed_snapshot_passes_a_recreated_publication() {
     let mut outbox =
         published(Postgres::shared(), "table outbox", "stop").set("snapshot.mode", "when_needed");
     recreate_publication(&mut outbox, "table outbox");
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .says(&["would start the snapshot again", "4 to deliver"]);
     let mut walpost = outbox.spawn();
     walpost.wait_complaint(&[GAP, "taking a new snapshot"]);
     outbox.catch_up();

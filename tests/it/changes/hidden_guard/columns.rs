@@ -126,9 +126,12 @@ fn a_name_that_the_catalog_never_shows_stops_each_start_until_the_rule_has_it() 
         );
         let cause = "column public.item.tax_id";
         site.expect_stop(walpost, cause);
+        let checked = site.run(&["check"]).expect(2);
         let error = site.expect_failed_start(cause);
+        checked.says(&["would stop at an event", cause, &setting_in(&error)]);
 
         site.paste(&setting_in(&error));
+        site.run(&["check"]).expect(0);
         let mut walpost = site.start();
         assert_eq!(site.changes("item"), "r1 c2 c3 c4");
         walpost.stop();

@@ -94,6 +94,10 @@ fn keys_stay_in_their_partitions_after_a_reset() {
     for _ in 0..2 {
         run_files(&["offsets", "reset"], &site.worker, &[&site.connector]).expect(0);
     }
+    let moving = site.connector.clone().set(PARTITIONER, "fnv1a_random");
+    run_files(&["check"], &site.worker, &[&moving])
+        .expect(2)
+        .says(&["the partitioner has changed"]);
     let connector = site
         .connector
         .clone()
