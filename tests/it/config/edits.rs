@@ -9,6 +9,7 @@ use crate::cluster::takeover::distributed;
 use crate::http::page::inspect;
 use crate::http::rest::send;
 use crate::sink::{self, EFFECT};
+use crate::support::advice::{Step, paste};
 use crate::support::command::{Finished, run};
 use crate::support::connector::write_files;
 use crate::support::{Browser, Scene, Walpost, cleanup, wait};
@@ -64,6 +65,8 @@ fn an_edit_is_logged_once_and_shown_until_it_is_undone() {
     assert_eq!(json["level"], "well");
     assert_eq!(json["edited_files"][0]["properties"], json!([property]));
     assert_eq!(walpost.get("/health/ready").status, 200);
+    let check = Step::listed_in(&json["edited_files"][0]["message"]).remove(0);
+    paste(&check.text, 0).expect(0);
     assert!(!walpost.get("/status").body.contains("new-value"));
 
     // Neither a file that is briefly empty nor a rotated secret is another edit.
@@ -91,6 +94,11 @@ fn an_edit_is_logged_once_and_shown_until_it_is_undone() {
     let log = walpost.log();
     assert_eq!(log.matches(CODE).count(), 2, "{log}");
     assert!(!log.contains("new-value"), "{log}");
+
+    // The first step shows that a restart would fail.
+    connector.set("snapshot.mode", "sometimes").write(&folder);
+    let steps = Step::listed_in(&verdict(&mut walpost)["edited_files"][0]["message"]);
+    paste(&steps[0].text, 0).expect(2).says(&["snapshot.mode"]);
 }
 
 #[test]

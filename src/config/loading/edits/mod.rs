@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::{fs, mem};
 
 use super::definition::Definition;
+use crate::common::shell;
 use crate::config::check::belongs_to_worker;
 use crate::config::files::{self, Pairs};
 use crate::config::problem::Findings;
@@ -114,11 +115,10 @@ impl WatchedFile {
                 Edit::Changed(differences)
             }
             FileContent::Unreadable(kind) => Edit::Unreadable(*kind),
-            FileContent::Invalid => Edit::Invalid {
-                worker_file: definition.worker_path(),
-            },
+            FileContent::Invalid => Edit::Invalid,
         };
-        let mut report = EditedFile::new(self.name(), self.is_worker, &edit);
+        let check = check_command(definition);
+        let mut report = EditedFile::new(self.name(), self.is_worker, &edit, check);
         // A worker property in one connector's file applies to the other connectors too.
         report.affects_all_connectors |=
             report.properties.iter().any(|name| belongs_to_worker(name));
@@ -158,6 +158,23 @@ impl WatchedFile {
             _ => FileContent::Invalid,
         }
     }
+}
+
+/// Names all files of the process, because a worker property in one of them applies to the others too.
+fn check_command(definition: &Definition) -> String {
+    let mut words = vec![shell::program(), "check".to_owned()];
+    words.extend(definition.worker_path().map(|file| shell::option("-w", &file)));
+    let files: Vec<String> = definition
+        .files_as_read
+        .iter()
+        .filter(|file| !file.is_worker)
+        .map(|file| file.path.display().to_string())
+        .collect();
+    if files.iter().any(|file| file.starts_with('-')) {
+        words.push("--".to_owned());
+    }
+    words.extend(files.iter().map(|file| shell::quoted(file)));
+    words.join(" ")
 }
 
 /// Several connectors are matched by their names, so that their order does not matter.

@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 30;
 pub(super) enum Edit {
     Changed(Vec<Difference>),
     Unreadable(ErrorKind),
-    Invalid { worker_file: Option<String> },
+    Invalid,
 }
 
 pub(super) enum Difference {
@@ -74,7 +74,8 @@ pub(crate) struct EditedFile {
 }
 
 impl EditedFile {
-    pub(super) fn new(file: String, is_worker: bool, edit: &Edit) -> Self {
+    /// `check` is the command that checks the files of the process.
+    pub(super) fn new(file: String, is_worker: bool, edit: &Edit, check: String) -> Self {
         let mut properties = BTreeSet::new();
         let (state, message) = match edit {
             Edit::Changed(differences) => {
@@ -83,7 +84,8 @@ impl EditedFile {
                         properties.insert(printable(name));
                     }
                 }
-                ("changed", changed(&file, differences))
+                let step = Step::shell_line("Check that the process can start with the edit", check);
+                ("changed", changed(&file, differences).step(step))
             }
             Edit::Unreadable(ErrorKind::NotFound) => (
                 "missing",
@@ -93,16 +95,9 @@ impl EditedFile {
                 let summary = format!("file {file} can no longer be read: {kind}");
                 ("unreadable", unusable(summary, "Make the file readable"))
             }
-            Edit::Invalid { worker_file } => {
-                let mut words = vec!["validate"];
-                if let Some(worker_file) = worker_file {
-                    words.extend(["-w", worker_file.as_str()]);
-                }
-                if !is_worker {
-                    words.push(&file);
-                }
+            Edit::Invalid => {
                 let summary = format!("file {file} was edited, and is now invalid");
-                let step = Step::walpost_exactly("Show what is wrong", &words);
+                let step = Step::shell_line("Show what is wrong", check);
                 ("invalid", unusable(summary, "Correct the file").step(step))
             }
         };
@@ -144,8 +139,8 @@ fn changed(file: &str, differences: &[Difference]) -> Diagnostic {
     Diagnostic::new(format!("file {file} was edited, and the edit is not in effect"))
         .detail(format!("Since the process read the file, {}.", listed.join(", ")))
         .detail(
-            "To apply the edit, restart the process and any standby. A restart of the connector keeps the old \
-             settings.",
+            "To apply the edit, check it, and then restart the process and any standby. A restart of the connector \
+             keeps the old settings.",
         )
 }
 

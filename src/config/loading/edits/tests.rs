@@ -186,7 +186,7 @@ fn an_unusable_file_is_reported_until_it_is_restored() {
         assert_eq!(edit.state, "invalid");
         assert_eq!(
             edit.message.steps[0].text,
-            format!("walpost validate {}", path.display())
+            format!("walpost check {}", path.display())
         );
         assert!(!json!(edit).to_string().contains("planted"));
     }
@@ -227,6 +227,26 @@ fn a_worker_property_affects_every_connector_in_either_file() {
     assert!(of_worker.affects_all_connectors);
     let of_connector = edit(SOURCE, &format!("{SOURCE}bootstrap.servers=b\n")).unwrap();
     assert!(of_connector.affects_all_connectors);
+}
+
+#[test]
+fn the_first_step_checks_all_files_of_the_process() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let worker = write(&folders[0], "key.converter=a\n");
+    let [first, second] = [&folders[1], &folders[2]].map(|folder| write(folder, SOURCE));
+    let command = format!(
+        "walpost check -w {} {} {}",
+        worker.display(),
+        first.display(),
+        second.display()
+    );
+    let mut process = Process::read(&LoadRequest {
+        worker_file: Some(worker),
+        connector_files: vec![first, second],
+        ..LoadRequest::default()
+    });
+    write(&folders[0], "key.converter=b\n");
+    assert_eq!(process.edit().unwrap().message.steps[0].text, command);
 }
 
 #[test]
