@@ -7,10 +7,11 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::clock::Now;
-use super::reports::{About, Direction};
 use super::status::actions::ActionLog;
+use super::reports::{About, Direction, State};
 use super::status::role::SlotRole;
 use super::telemetry::{Reporter, Telemetry};
+use crate::common::error::Class;
 
 /// The registry of this process's connectors, from which metrics, health checks and `/status` are
 /// derived. Clones share the registry.
@@ -99,6 +100,18 @@ impl Observability {
         } else {
             SlotRole::None
         })
+    }
+
+    /// The class of the error that has stopped connector `name`. It is known before the connector's thread ends.
+    pub(crate) fn failure_class(&self, name: &str) -> Option<Class> {
+        let reporters = self.connectors();
+        let own = reporters
+            .iter()
+            .find(|reporter| reporter.about.name == name)?;
+        match own.board.lock().current_state() {
+            State::Stopped { class, .. } => *class,
+            _ => None,
+        }
     }
 
     /// Whether connector `name` could miss an event that is committed now. A wait for a table does

@@ -66,6 +66,8 @@ pub(crate) async fn run(
     );
     Observers::start(&mut context)?;
     let outcome = supervise(&mut context, &mut learned, monitor).await;
+    #[cfg(debug_assertions)]
+    crate::common::pause::at("source_has_ended").await;
     context
         .observers
         .finish(context.worker.shutdown_timeout)

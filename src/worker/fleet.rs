@@ -134,7 +134,7 @@ impl Fleet {
     /// Whether connector `name` is a source that runs, but has yet to see a consistent slot. Its task
     /// is reported as `UNASSIGNED`, because clients begin to write once it is `RUNNING`.
     pub(crate) fn is_starting(&self, name: &str) -> bool {
-        let has_thread = matches!(self.state(name), Some(RunState::Running | RunState::Paused));
+        let has_thread = self.state(name).is_some_and(|state| state.has_thread());
         has_thread && self.observability.awaits_slot(name)
     }
 
@@ -241,6 +241,21 @@ impl Fleet {
         }
     }
 
+    /// Whether [`Fleet::finished`] returns as soon as the threads of the failed connectors have ended.
+    pub(crate) fn is_finishing(&self) -> bool {
+        let is_shutting_down = self.stop.is_cancelled();
+        self.members().iter().all(|member| {
+            let state = match self.observability.failure_class(&member.name) {
+                Some(class) if member.state.borrow().has_thread() => RunState::Failed {
+                    class,
+                    error: String::new(),
+                },
+                _ => member.state.borrow().clone(),
+            };
+            state.allows_exit(is_shutting_down, self.keeps_running)
+        })
+    }
+
     async fn send_command(&self, name: &str, command: LifecycleCommand) -> Result<(), Failure> {
         let none = || Failure::config(format!("there is no connector {name:?}"));
         let member = self.member(name);
@@ -262,6 +277,10 @@ impl Fleet {
 }
 
 impl RunState {
+    fn has_thread(&self) -> bool {
+        matches!(self, RunState::Running | RunState::Paused)
+    }
+
     /// Whether a connector in this state lets the process exit. A stopped connector does so only
     /// during shutdown, as does one that awaits an operator if the process `keeps_running`.
     fn allows_exit(&self, is_shutting_down: bool, keeps_running: bool) -> bool {

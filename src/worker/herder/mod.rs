@@ -225,6 +225,11 @@ impl Herder {
         matches!(self.store, ConfigStore::Files(_))
     }
 
+    /// Whether the process is about to exit because none of its connectors is left. A worker of a cluster stays.
+    pub(crate) fn is_exiting(&self) -> bool {
+        self.has_files() && self.fleet.is_finishing()
+    }
+
     /// The advertised host and port of this process, by which Connect identifies a worker.
     pub(crate) fn worker_id(&self) -> &str {
         &self.worker_id

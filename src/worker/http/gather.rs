@@ -79,6 +79,8 @@ pub(super) async fn see_with_edits(
     mut edited_files: Vec<EditedFile>,
 ) -> Gathered {
     let own = figures::own(herder.observability());
+    // After the figures, so that it covers each failure that they show.
+    let is_process_exiting = herder.is_exiting();
     let mut asked = JoinSet::new();
     let mut by_worker = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
     let cluster = herder.opened_cluster();
@@ -116,6 +118,7 @@ pub(super) async fn see_with_edits(
                 worker: is_cluster.then_some(worker),
                 failure_code: herder.failure_code(&status.name),
                 is_from_file: herder.has_files(),
+                is_process_exiting,
                 files: config_files(herder, &status.name),
                 status,
             }
@@ -139,6 +142,7 @@ pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
     let worker = herder.worker_id();
     let own = figures::own(herder.observability());
     let by_worker = BTreeMap::from([(worker.to_owned(), Ok(own))]);
+    let is_process_exiting = herder.is_exiting();
     let mut seen = Vec::new();
     for status in statuses(herder).unwrap_or_default() {
         let figures = of(&by_worker, worker, &status.name);
@@ -151,6 +155,7 @@ pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
                 worker: None,
                 failure_code: herder.failure_code(&status.name),
                 is_from_file: herder.has_files(),
+                is_process_exiting,
                 files: config_files(herder, &status.name),
                 status,
             });

@@ -65,6 +65,8 @@ pub(crate) struct ObservedConnector {
     /// The log code of the error trace in `status`, if this worker knows it.
     pub(crate) failure_code: Option<LogCode>,
     pub(crate) is_from_file: bool,
+    /// Whether the process is about to exit, so that it can no longer restart the connector.
+    pub(crate) is_process_exiting: bool,
     pub(crate) files: ConnectorFiles,
 }
 

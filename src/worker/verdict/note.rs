@@ -9,6 +9,7 @@ use crate::common::log::LogCode;
 use crate::observability::{ConnectorStatus, Direction, Problem, Severity};
 
 const RESTART_PROCESS: &str = "Then restart the process, which reads its files only at startup.";
+const START_PROCESS: &str = "The process is exiting. Start it again once the cause is fixed.";
 
 /// A problem with its cause, next step and runbook. `walpost status` reads this type from workers
 /// of other releases, so every member has a default.
@@ -101,8 +102,8 @@ impl ProblemNote {
     }
 
     /// Adds the restart that the remedy needs. A process reads its files only at startup, so
-    /// a restart of the connector would not apply a setting in a file. `has_failed` says whether this
-    /// problem has stopped the connector.
+    /// a restart of the connector would not apply a setting in a file. A process that is exiting restarts
+    /// nothing. `has_failed` says whether this problem has stopped the connector.
     pub(super) fn with_restart(mut self, seen: &ObservedConnector, has_failed: bool) -> Self {
         let prose = &mut self.prose;
         let has_setting = self.steps.iter().any(|step| step.kind == StepKind::Setting);
@@ -113,20 +114,28 @@ impl ProblemNote {
             String::new()
         };
         let cause = self.cause_parts.as_ref();
-        if has_failed && let Some(remedy) = cause.and_then(Diagnostic::remedy) {
+        let remedy = cause.and_then(Diagnostic::remedy);
+        if has_failed && seen.is_process_exiting {
+            let restart = restart_step(seen, "");
+            self.steps.retain(|step| step.text != restart.text);
+            if let Some(remedy) = remedy {
+                prose.advice = remedy.to_owned();
+            } else if self.steps.is_empty()
+                && let Some(action) = advice.strip_suffix(", then restart the connector.")
+            {
+                prose.advice = format!("{action}.");
+            }
+            prose.closing = place_before_stream(&mut self.steps, START_PROCESS);
+        } else if has_failed && let Some(remedy) = remedy {
             // The cause's steps are only the last resort. Each of their settings restarts a connector of a cluster.
-            let mut restart = Step::walpost(remedy.trim_end_matches('.'), &["restart"]).manual();
-            restart.complete(&seen.files);
+            let restart = restart_step(seen, remedy.trim_end_matches('.')).manual();
             self.steps.retain(|step| step.text != restart.text);
             self.steps.insert(0, restart);
             if seen.is_from_file {
                 prose.closing = Some(FILE_ADVICE.to_owned());
             }
         } else if has_setting && seen.is_from_file {
-            match self.steps.iter_mut().find(|step| step.needs_stream) {
-                Some(step) => step.instruction = format!("{RESTART_PROCESS} {}", step.instruction),
-                None => prose.closing = Some(RESTART_PROCESS.to_owned()),
-            }
+            prose.closing = place_before_stream(&mut self.steps, RESTART_PROCESS);
         } else if has_failed {
             let mut instruction = "Then restart the connector";
             if self.steps.is_empty() {
@@ -136,11 +145,10 @@ impl ProblemNote {
             if seen.is_from_file && (self.steps.is_empty() || prose.page.is_some()) {
                 prose.closing = Some(FILE_ADVICE.to_owned());
             }
-            let mut restart = Step::walpost(instruction, &["restart"]);
+            let mut restart = restart_step(seen, instruction);
             if seen.figures.as_ref().is_ok_and(is_dismissed_by_restart) {
                 restart = restart.manual();
             }
-            restart.complete(&seen.files);
             self.steps.retain(|step| step.text != restart.text);
             let position = self.steps.iter().position(|step| step.needs_stream);
             self.steps
@@ -162,6 +170,21 @@ impl ProblemNote {
         self.remedy = sentences.join(" ");
         self
     }
+}
+
+/// Puts `sentence` before the first step that needs the stream. Without such a step, returns it as the closing.
+fn place_before_stream(steps: &mut [Step], sentence: &str) -> Option<String> {
+    let Some(step) = steps.iter_mut().find(|step| step.needs_stream) else {
+        return Some(sentence.to_owned());
+    };
+    step.instruction = format!("{sentence} {}", step.instruction);
+    None
+}
+
+fn restart_step(seen: &ObservedConnector, instruction: &str) -> Step {
+    let mut restart = Step::walpost(instruction, &["restart"]);
+    restart.complete(&seen.files);
+    restart
 }
 
 /// Whether the connector has a warning of lost events that its restart ends.

@@ -91,6 +91,21 @@ fn the_remedy_and_its_restart_precede_the_last_resort() {
 }
 
 #[test]
+fn a_process_that_is_exiting_must_be_started_again() {
+    for class in Class::ALL {
+        let status = reported(|telemetry| telemetry.failed(LogCode::SlotMissing, class, "no slot"));
+        let mut connector = seen("orders", State::Running, status);
+        connector.is_from_file = true;
+        connector.is_process_exiting = true;
+        let note = ConnectorVerdict::new(&connector).problems.remove(0);
+        assert!(note.steps.is_empty(), "{note:?}");
+        assert!(!note.advice().is_empty(), "{note:?}");
+        assert!(!note.remedy.contains("restart"), "{note:?}");
+        assert!(note.closing().unwrap().contains("Start it again"));
+    }
+}
+
+#[test]
 fn a_setting_in_a_file_needs_a_restart_of_the_process() {
     let cause = Diagnostic::new("no slot").step(Step::setting("Allow it", "a", "b"));
     let note = note_of_failure(cause.clone(), false);

@@ -49,6 +49,7 @@ pub(crate) fn seen(name: &str, state: State, figures: ConnectorStatus) -> Observ
         worker: None,
         failure_code: None,
         is_from_file: false,
+        is_process_exiting: false,
         files: ConnectorFiles {
             worker: None,
             connector: name.to_owned(),

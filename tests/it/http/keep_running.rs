@@ -9,6 +9,7 @@ use crate::sink::{self, EFFECT, Writer, expect_effects};
 use crate::support::command::run;
 use crate::support::connector::{Worker, write_files};
 use crate::support::outbox::Outbox;
+use crate::support::pause::Pauses;
 use crate::support::{Connector, Scene, Walpost, cleanup, http, wait};
 
 const LARGE_EVENT: &str = "insert into outbox (aggregatetype, aggregateid, type, payload)
@@ -225,4 +226,27 @@ fn a_failed_sink_outweighs_other_failures_which_alone_end_the_process() {
     restart(&mut walpost, &view.name);
     expect_effects(&mut scene, 3);
     assert_eq!(walpost.terminate().0, Some(2));
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
+fn a_process_that_is_about_to_exit_offers_no_restart() {
+    let scene = Scene::new("exiting");
+    let connector = scene.connector().set("table.include.list", "public.absent");
+    let pauses = Pauses::new();
+    let end = pauses.at("source_has_ended");
+    let mut walpost = start_with(&scene.worker(), &[&connector], &[pauses.variable()]);
+    end.wait();
+    let problem = &walpost.get("/status").json()["verdict"]["connectors"][0]["problems"][0];
+    assert_eq!(problem["level"], "failed");
+    let next_step = problem["next_step"].as_str().unwrap();
+    assert!(
+        next_step.contains("The process is exiting") && !next_step.contains("restart"),
+        "{next_step}"
+    );
+    let page = walpost.get(&format!("/page/connectors/{}", connector.name));
+    assert_eq!(page.status, 200);
+    assert!(!page.body.contains("/restart"), "{}", page.body);
+    end.release();
+    walpost.expect_exit(2, &[]);
 }

@@ -202,8 +202,6 @@ impl Follower {
         self.transcript += &output;
         // After a restart, the status or the exit message has the next problem.
         if step.is_restart() && matches!(finished.code, Some(0 | 3 | 5)) {
-            // A process shows a configuration error in its status for a moment before it exits.
-            self.needs_start |= output.contains("cannot reach a running walpost");
             return Ok(());
         }
         let printed = printed_remedies(&output);

@@ -33,9 +33,7 @@ pub(crate) fn settle(
     while walpost.is_running() {
         let is_passed = sentinel.is_passed(client) == Some(true);
         let status = http::get(port, "/status").map_or(Value::Null, |answer| answer.json());
-        if !is_exiting(&status)
-            && let Some(stopped) = stop(&status, taken)
-        {
+        if let Some(stopped) = stop(&status, taken) {
             return Ok(stopped);
         }
         if status["connectors"][0]["state"] == "streaming" {
@@ -80,16 +78,12 @@ pub(crate) fn wait_for_disconnect(client: &mut Client) {
     });
 }
 
-/// A configuration error of its only connector ends a process, whose status offers a restart until then.
-fn is_exiting(status: &Value) -> bool {
-    matches!(
-        list(&status["connectors"]),
-        [only] if only["state"] == "failed" && only["last_error"]["class"] == "config"
-    )
-}
-
 fn stop(status: &Value, taken: &[Step]) -> Option<State> {
     for problem in problems(status) {
+        // The operator believes it, and waits for the exit.
+        if describe(problem).contains("The process is exiting") {
+            return None;
+        }
         let steps = Step::listed_in(problem);
         let has_new_step = steps
             .iter()

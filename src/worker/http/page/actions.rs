@@ -33,6 +33,7 @@ pub(super) fn actions(seen: &ObservedConnector) -> Vec<Action> {
         .iter()
         .any(|task| task.standing.state == State::Failed);
     match state {
+        _ if seen.is_process_exiting => Vec::new(),
         State::Paused | State::Stopped => {
             vec![action("Resume", "PUT", "resume", resume(seen, state))]
         }
