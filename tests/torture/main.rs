@@ -57,6 +57,7 @@ use plan::Plan;
 use rustix::process::set_parent_process_death_signal;
 use settings::{Mode, Settings};
 use stage::Servers;
+use support::advice::Prediction;
 use support::checker::{Breach, Violation};
 use support::{Transport, cleanup};
 use tally::Tally;
@@ -118,6 +119,7 @@ fn tortured(settings: &Settings) -> ExitCode {
         Ok(tally) => {
             println!("{tally}");
             println!("{}", tally.recoveries());
+            println!("torture: {}", Prediction::summary());
             if !matches!(settings.mode, Mode::Sink | Mode::Routine) {
                 transports::print_usage();
             }

@@ -54,8 +54,18 @@ pub(crate) fn run(act: &mut dyn Act, servers: &Servers, plan: &Plan) -> Duration
     for writer in writers {
         writer.join().expect("a writer does its work");
     }
-    if playing.act.findings().is_empty() && playing.act.after_load() {
+    let has_restarted = playing.act.findings().is_empty() && playing.act.after_load();
+    if has_restarted {
         playing.ending.fill(None);
+    }
+    playing.act.finish();
+    // The judges of a round with a kill allow for one more.
+    let has_kill = plan
+        .faults
+        .iter()
+        .any(|(_, fault)| matches!(fault, Fault::Kill));
+    if has_kill && !has_restarted && playing.act.findings().is_empty() {
+        playing.replace_all_after_check();
     }
     let healed = Instant::now();
     playing.is_healed = true;
@@ -223,6 +233,23 @@ impl Playing<'_> {
         self.start_again(whom);
     }
 
+    /// A check among the faults would hold them up and prove nothing, so this one gets what they have left behind.
+    fn replace_all_after_check(&mut self) {
+        self.watch();
+        let stage = self.act.stage();
+        stage.walposts.iter_mut().for_each(|walpost| walpost.kill());
+        self.ending.fill(None);
+        if let Err(text) = stage.check_and_start_again() {
+            self.act.findings().breach(Breach::Stuck, text);
+        }
+    }
+
+    fn compare_with_check(&mut self, has_caught_up: bool) {
+        if let Err(text) = self.act.stage().compare_with_check(has_caught_up) {
+            self.act.findings().breach(Breach::Misreported, text);
+        }
+    }
+
     /// Asks a process to stop; the next one starts when it has, and not within `absent`.
     fn terminate(&mut self, whom: usize, absent: Duration) {
         if self.ending[whom].is_none() {
@@ -302,8 +329,10 @@ impl Playing<'_> {
             match ending {
                 // As under a service manager, until an operator has time.
                 None if log.is_some_and(|log| self.act.may_stop(&log)) => {
+                    self.compare_with_check(false);
                     if self.is_healed {
                         self.act.follow_advice();
+                        self.act.stage().predict();
                     }
                     self.start_again(whom);
                 }
@@ -324,7 +353,6 @@ impl Playing<'_> {
     /// Waits until everything is confirmed, and compares.
     fn settle(&mut self) {
         let deadline = Instant::now() + RECOVERY;
-        self.act.finish();
         loop {
             if !self.act.findings().is_empty() {
                 return;
@@ -333,7 +361,11 @@ impl Playing<'_> {
             self.watch();
             let arrived = self.act.arrived();
             if arrived.is_ok() && self.ending.iter().all(Option::is_none) {
-                return self.act.conclude();
+                self.act.conclude();
+                if self.act.findings().is_empty() {
+                    self.compare_with_check(true);
+                }
+                return;
             }
             if Instant::now() > deadline {
                 let missing = arrived.err().unwrap_or_default();

@@ -443,10 +443,8 @@ impl Act for Sink {
                 self.adopt(&old);
             }
         }
-        for which in 0..self.stage.walposts.len() {
-            if let Err(text) = self.stage.start_again(which) {
-                self.judge.findings.breach(Breach::Stuck, text);
-            }
+        if let Err(text) = self.stage.check_and_start_again() {
+            self.judge.findings.breach(Breach::Stuck, text);
         }
         true
     }

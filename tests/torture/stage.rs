@@ -14,6 +14,7 @@ use crate::offsets_topic::{ALWAYS_SPLIT, OffsetsTopic};
 use crate::plan::Link;
 use crate::recovery::Recoveries;
 use crate::settings::{Mode, Settings};
+use crate::support::advice::{Meanwhile, Prediction};
 use crate::support::cleanup::Signal;
 use crate::support::clock::Clock;
 use crate::support::command::{self, Finished};
@@ -101,6 +102,8 @@ pub(crate) struct Stage {
     configuration: Option<(Worker, Connector)>,
     /// The arguments that name the files of the newest process.
     files: Vec<String>,
+    /// Those that are not compared yet.
+    predictions: Vec<Prediction>,
     /// Those of processes that have been replaced.
     past_recoveries: Recoveries,
     past_alarms: Vec<String>,
@@ -135,6 +138,7 @@ impl Stage {
             clock: None,
             configuration: None,
             files: Vec::new(),
+            predictions: Vec::new(),
             past_recoveries: Recoveries::default(),
             past_alarms: Vec::new(),
             past_markers: Vec::new(),
@@ -169,19 +173,15 @@ impl Stage {
         connector: &Connector,
         environment: &[(&str, &str)],
     ) {
-        self.spawn(count, worker, connector, environment);
+        self.rewrite_files(worker, connector);
+        self.predict();
+        self.spawn(count, environment);
         self.walposts.iter_mut().for_each(Walpost::wait_streaming);
+        self.compare_with_check(true).unwrap();
     }
 
-    /// As [`Stage::start`], without waiting.
-    pub(crate) fn spawn(
-        &mut self,
-        count: usize,
-        worker: &Worker,
-        connector: &Connector,
-        environment: &[(&str, &str)],
-    ) {
-        self.rewrite_files(worker, connector);
+    /// Starts so many walposts with the present files, without waiting.
+    pub(crate) fn spawn(&mut self, count: usize, environment: &[(&str, &str)]) {
         for _ in 0..count {
             self.write_files_for(self.walposts.len());
             let mut environment = environment.to_vec();
@@ -191,6 +191,22 @@ impl Stage {
                 Walpost::start_files(self.files.clone(), &environment).allowing_any_warning();
             self.walposts.push(walpost);
         }
+    }
+
+    /// Runs `walpost check` before a start. No load or fault may be under way, since it would change what `check` reads.
+    pub(crate) fn predict(&mut self) {
+        let prediction = Prediction::make(&self.files, Meanwhile::Writes);
+        self.past_markers
+            .extend(marker::excerpt(&prediction.findings));
+        self.predictions.push(prediction);
+    }
+
+    /// Call it when the connector has caught up, or has stopped for an operator. Any other stop fails a round anyway.
+    pub(crate) fn compare_with_check(&mut self, has_caught_up: bool) -> Result<(), String> {
+        for prediction in std::mem::take(&mut self.predictions) {
+            prediction.compare(&mut self.walposts[0], has_caught_up)?;
+        }
+        Ok(())
     }
 
     /// Replaces the content of the files, for processes that start from now on.
@@ -317,6 +333,12 @@ impl Stage {
         drop(former);
         std::fs::remove_file(log).unwrap();
         Ok(())
+    }
+
+    /// Starts all walposts again after a [check](Stage::predict). All of them must have ended.
+    pub(crate) fn check_and_start_again(&mut self) -> Result<(), String> {
+        self.predict();
+        (0..self.walposts.len()).try_for_each(|which| self.start_again(which))
     }
 
     /// Undoes whatever a fault did.

@@ -1,6 +1,7 @@
 //! Takes the steps that walpost gives, literally, and then those that its commands print. It knows no remedy of its
 //! own, and dismisses no warning.
 
+mod prediction;
 mod shell;
 mod state;
 mod step;
@@ -13,6 +14,7 @@ use serde_json::Value;
 
 use super::Walpost;
 use super::table_oracle::problems;
+pub(crate) use prediction::{Meanwhile, Prediction};
 pub(crate) use shell::paste;
 pub(crate) use state::{State, describe, exit_message, settle, wait_for_disconnect};
 pub(crate) use step::{Kind, Step};
@@ -29,6 +31,10 @@ pub(crate) struct Follower {
     pending: VecDeque<Step>,
     needs_start: bool,
     is_stopped: bool,
+    /// Set if `walpost check` must predict each start.
+    meanwhile: Option<Meanwhile>,
+    /// Of the latest start, until it is compared or a step outdates it.
+    prediction: Option<Prediction>,
     /// The steps so far, in their order.
     pub(crate) taken: Vec<Step>,
     /// How many steps it took to resume delivery. A restart is not counted, and consecutive statements count as one.
@@ -47,10 +53,22 @@ impl Follower {
             pending: VecDeque::new(),
             needs_start: false,
             is_stopped: false,
+            meanwhile: None,
+            prediction: None,
             taken: Vec::new(),
             steps_to_resume: 0,
             problems: Vec::new(),
             transcript: String::new(),
+        }
+    }
+
+    /// Compares each of its starts and restarts with a [`Prediction`]. `first` is that of the present process.
+    #[must_use]
+    pub(crate) fn checking(self, meanwhile: Meanwhile, first: Option<Prediction>) -> Self {
+        Self {
+            meanwhile: Some(meanwhile),
+            prediction: first,
+            ..self
         }
     }
 
@@ -64,10 +82,20 @@ impl Follower {
             self.take_pending(walpost, client)?;
             if std::mem::take(&mut self.needs_start) {
                 stop(walpost, client);
+                self.predict(walpost);
                 *walpost = walpost.again();
                 self.transcript += "started walpost again\n";
             }
-            match settle(walpost, client, &self.taken)? {
+            let state = settle(walpost, client, &self.taken)?;
+            if let Some(prediction) = self.prediction.take() {
+                let has_caught_up = matches!(state, State::Delivering(_));
+                prediction.compare(walpost, has_caught_up)?;
+                // The comparison has waited for the stop.
+                if has_caught_up && prediction.is_stop() {
+                    continue;
+                }
+            }
+            match state {
                 State::Delivering(status) => {
                     self.is_stopped = false;
                     return Ok(status);
@@ -132,6 +160,12 @@ impl Follower {
         self.take_pending(walpost, client)
     }
 
+    fn predict(&mut self, walpost: &Walpost) {
+        if let Some(meanwhile) = self.meanwhile {
+            self.prediction = Some(Prediction::make(walpost.arguments(), meanwhile));
+        }
+    }
+
     fn note_problem(&mut self, message: String) {
         self.transcript += &format!("problem: {message}\n");
         self.problems.push(message);
@@ -176,6 +210,10 @@ impl Follower {
         if step.needs_stop() {
             stop(walpost, client);
             self.needs_start = true;
+        }
+        self.prediction = None;
+        if step.is_restart() && !self.needs_start {
+            self.predict(walpost);
         }
         self.transcript += &format!("$ {}\n", step.text);
         self.taken.push(step.clone());

@@ -131,6 +131,11 @@ impl Walpost {
         }
     }
 
+    /// The arguments of `walpost run` that the test has given.
+    pub(crate) fn arguments(&self) -> &[String] {
+        &self.files
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.service.pid()
     }

@@ -199,9 +199,12 @@ impl<'a> Changes<'a> {
         let relay = self.servers.relay(Link::Postgres);
         let interrupted = snapshot.filter(|it| it.interruption.is_some());
         let stalling_row = interrupted.map(|it| self.choose_stalling_row(it, rng));
-        relay.go_silent_at(stalling_row.as_slice());
         let (worker, connector) = files(self.servers, &self.stage, self.setup, &self.offset_file);
-        (self.stage).spawn(self.setup.processes, &worker, &connector, &self.environment);
+        self.stage.rewrite_files(&worker, &connector);
+        // The check reads the stalling row too.
+        self.stage.predict();
+        relay.go_silent_at(stalling_row.as_slice());
+        self.stage.spawn(self.setup.processes, &self.environment);
         wait::until("the connector starts", wait::SOON, || {
             let mut walposts = self.stage.walposts.iter_mut();
             assert!(walposts.all(|it| it.is_running()), "walpost has ended");
@@ -257,10 +260,8 @@ impl<'a> Changes<'a> {
     }
 
     fn start_all_again(&mut self) {
-        for which in 0..self.setup.processes {
-            if let Err(text) = self.stage.start_again(which) {
-                self.findings.breach(Breach::Stuck, text);
-            }
+        if let Err(text) = self.stage.check_and_start_again() {
+            self.findings.breach(Breach::Stuck, text);
         }
     }
 

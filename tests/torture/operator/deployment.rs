@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::plan::{File, Plan};
 use super::tables::{CHANGE_TABLES, Tables};
+use crate::support::advice::{Meanwhile, Prediction};
 use crate::support::command::Finished;
 use crate::support::postgres::{PASSWORD, Shutdown, USER};
 use crate::support::{
@@ -144,6 +145,10 @@ impl<'a> Deployment<'a> {
     /// The arguments that name both files.
     pub(super) fn files(&self) -> [&str; 3] {
         ["-w", &self.worker_file, &self.connector_file]
+    }
+
+    pub(super) fn predict(&self, meanwhile: Meanwhile) -> Prediction {
+        Prediction::make(&self.files().map(str::to_owned), meanwhile)
     }
 
     /// The connector's file, with the changes of operations and steps.

@@ -22,6 +22,7 @@ use std::time::Instant;
 
 use crate::brokers::KAFKA_VERSION;
 use crate::settings::{self, Settings};
+use crate::support::advice::Prediction;
 use crate::support::kafka::{Options, VERSION_OVERRIDE};
 use crate::support::{Kafka, command};
 use journal::Journal;
@@ -70,6 +71,7 @@ pub(crate) fn run(settings: &Settings) -> ExitCode {
     for (label, rounds) in &summary.counts {
         println!("{rounds:>6}  {label}");
     }
+    println!("torture: {}", Prediction::summary());
     for (number, failure) in &summary.failures {
         println!("torture: FAILED in {failure}\n{}", settings.again(*number));
     }

@@ -58,7 +58,7 @@ impl Process {
     }
 
     /// Whether it has exited, or gets no further without an operator.
-    fn is_stopped(&mut self) -> bool {
+    pub(super) fn is_stopped(&mut self) -> bool {
         !self.walpost.is_running()
             || problems(&self.status()).iter().any(|problem| {
                 problem["level"] == "failed"

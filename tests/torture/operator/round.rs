@@ -13,7 +13,7 @@ use super::plan::{Operation, Phase, Plan, Run};
 use super::process::Process;
 use super::tables::{Load, Tables, Writer};
 use crate::support::Kafka;
-use crate::support::advice::{self, Follower, State};
+use crate::support::advice::{self, Follower, Meanwhile, Prediction, State};
 use crate::support::command::Finished;
 use crate::support::sentinel::Sentinel;
 use crate::support::table_oracle::problems;
@@ -29,10 +29,14 @@ struct Round<'a> {
     deployment: Deployment<'a>,
     /// The latest process, which may have ended.
     process: Process,
+    /// Of its start, until that is compared.
+    prediction: Option<Prediction>,
     /// The dump or the disk snapshot that a later operation restores.
     backup: Option<PathBuf>,
     oracle: Oracle,
     has_cleaned_up: bool,
+    /// A restored disk has left the WAL behind the offset, and writes can remove that evidence.
+    has_short_wal: bool,
 }
 
 /// Panics if the round fails.
@@ -42,6 +46,12 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
     let mut random = Rng::with_seed(plan.seed);
     let load = Load::new(plan, &deployment.name, &mut deployment.client);
     let backup = take_backup(&mut deployment, None, &mut random);
+    let meanwhile = if plan.writers == 0 {
+        Meanwhile::Nothing
+    } else {
+        Meanwhile::Writes
+    };
+    let prediction = deployment.predict(meanwhile);
     let mut writers = Vec::new();
     for _ in 0..plan.writers {
         writers.push(load.start_writer(deployment.connect(), random.fork()));
@@ -54,18 +64,20 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
         load,
         writers,
         process: Process::start(&deployment, holds_snapshot),
+        prediction: Some(prediction),
         deployment,
         backup,
         oracle: Oracle::default(),
         has_cleaned_up: false,
+        has_short_wal: false,
     };
     for (index, run) in plan.runs.iter().enumerate() {
         if index > 0 && run.until != Phase::Stopped {
-            round.start(matches!(run.until, Phase::Snapshot(_)));
+            round.start(run.until);
         }
         round.run(index, run);
     }
-    round.start(false);
+    round.start(Phase::Judged);
     round.judge();
     round.process.stop(true);
     round.deployment.wipe_kafka();
@@ -105,11 +117,50 @@ impl Round<'_> {
             .commit_some(&mut self.deployment.client, &mut self.random);
     }
 
-    fn start(&mut self, holds_snapshot: bool) {
+    /// `None` if nothing can be said of a start from a check before it.
+    fn meanwhile(&self) -> Option<Meanwhile> {
+        if self.writers.is_empty() {
+            Some(Meanwhile::Nothing)
+        } else if self.has_short_wal {
+            None
+        } else {
+            Some(Meanwhile::Writes)
+        }
+    }
+
+    /// Half of the starts have no writers, so that `check` must predict any stop.
+    fn start(&mut self, until: Phase) {
+        if self.random.bool() {
+            self.stop_writers();
+        } else if until == Phase::Judged {
+            self.start_writers();
+        }
+        self.prediction = self
+            .meanwhile()
+            .map(|meanwhile| self.deployment.predict(meanwhile));
+        let holds_snapshot = matches!(until, Phase::Snapshot(_));
         self.process = Process::start(&self.deployment, holds_snapshot);
         let log = self.process.walpost.log_file().file_name().unwrap();
         self.journal
             .note(&format!("started walpost with {}", log.display()));
+    }
+
+    /// With `may_wait`, it lets the start catch up if that can prove the check wrong.
+    fn compare_with_check(&mut self, may_wait: bool) {
+        let Some(prediction) = self.prediction.take() else {
+            return;
+        };
+        let mut has_caught_up = false;
+        if may_wait && (self.writers.is_empty() || prediction.is_stop()) {
+            self.process.advance(0);
+            has_caught_up = self.await_delivery();
+        }
+        if prediction.is_stop() {
+            self.journal.count("check: it has failed before a start");
+        }
+        if let Err(failure) = prediction.compare(&mut self.process.walpost, has_caught_up) {
+            panic!("{failure}");
+        }
     }
 
     fn stop(&mut self, is_killed: bool) {
@@ -127,6 +178,7 @@ impl Round<'_> {
             Phase::Streaming => self.process.advance(0),
             Phase::Judged => self.judge(),
         }
+        self.compare_with_check(run.until == Phase::Streaming);
         self.start_writers();
         if let Some(backup) = take_backup(&mut self.deployment, Some(index), &mut self.random) {
             self.journal.note("took the backup");
@@ -166,9 +218,10 @@ impl Round<'_> {
         self.check_alarms();
     }
 
-    fn await_delivery(&mut self) {
+    /// Returns whether the connector has caught up, and has not stopped.
+    fn await_delivery(&mut self) -> bool {
         if !self.process.is_streaming() {
-            return;
+            return false;
         }
         self.process.walpost.check_catalog();
         let client = &mut self.deployment.client;
@@ -176,6 +229,7 @@ impl Round<'_> {
         self.process.wait_until("the slot advances", |process| {
             process.is_held() || sentinel.is_passed(client) == Some(true)
         });
+        sentinel.is_passed(client) == Some(true) && !self.process.is_stopped()
     }
 
     fn operate(&mut self, index: usize, operation: Operation) {
@@ -298,6 +352,7 @@ impl Round<'_> {
         self.stop_writers();
         let lost_wal_end = self.deployment.wal_end();
         self.deployment.restore_disk(&self.backup.take().unwrap());
+        self.has_short_wal = !passes_offset;
         if passes_offset {
             self.write();
             self.deployment.write_wal_past(lost_wal_end);
@@ -322,6 +377,9 @@ impl Round<'_> {
 
     fn follow_advice(&mut self) {
         let mut follower = Follower::new(&self.deployment.connector_file);
+        if let Some(meanwhile) = self.meanwhile() {
+            follower = follower.checking(meanwhile, None);
+        }
         let walpost = &mut self.process.walpost;
         let result = if self.plan.is_hasty {
             follower.resume(walpost, &mut self.deployment.client)
@@ -363,6 +421,7 @@ impl Round<'_> {
 
     /// Follows the advice beside the writers, and again without them. Then judges a new process.
     fn judge(&mut self) {
+        self.compare_with_check(true);
         self.start_writers();
         self.follow_advice();
         self.stop_writers();
@@ -401,9 +460,13 @@ impl Round<'_> {
     fn restart(&mut self) -> Value {
         let is_killed = self.random.bool();
         self.stop(is_killed);
-        self.start(false);
+        self.start(Phase::Streaming);
         match advice::settle(&mut self.process.walpost, &mut self.deployment.client, &[]) {
-            Ok(State::Delivering(status)) => status,
+            Ok(State::Delivering(status)) => {
+                let prediction = self.prediction.take().expect("the writers have stopped");
+                prediction.compare(&mut self.process.walpost, true).unwrap();
+                status
+            }
             Ok(State::Stopped { message, .. }) | Err(message) => {
                 panic!("delivery does not resume after a restart: {message}")
             }

@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use super::model::Model;
 use super::source::{DELETED, Source};
-use crate::support::advice::{self, Kind, Step};
+use crate::support::advice::{self, Kind, Meanwhile, Prediction, Step};
 use crate::support::command::Finished;
 use crate::support::postgres::PASSWORD;
 use crate::support::{Connector, Scene, Walpost, cleanup, scene, wait};
@@ -180,14 +180,25 @@ impl<'j> Deployment<'j> {
             .count()
     }
 
-    /// Runs the sink until at most `keys_behind` keys lack a write. Returns `false` if it exits first.
+    /// Runs the sink until at most `keys_behind` keys lack a write. Returns `false` if it exits first. If the
+    /// sink is stopped, `check` must predict the result.
     fn catches_up(&mut self, keys_behind: usize) -> bool {
-        wait::value("the sink applies the events or exits", wait::SOON, || {
+        let prediction = self
+            .walpost
+            .is_none()
+            .then(|| Prediction::make(&self.write_files(), Meanwhile::Nothing));
+        let has_caught_up = wait::value("the sink applies the events or exits", wait::SOON, || {
             // In this order, so that the last comparison has every write of a sink that has exited.
             let is_running = self.process().is_running();
             let has_caught_up = self.count_keys_behind() <= keys_behind;
             (has_caught_up || !is_running).then_some(is_running)
-        })
+        });
+        if let Some(prediction) = prediction
+            && let Err(failure) = prediction.compare(self.process(), has_caught_up)
+        {
+            panic!("{failure}");
+        }
+        has_caught_up
     }
 
     /// Waits until only the key of an unusual event is behind.

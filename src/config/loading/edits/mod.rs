@@ -163,7 +163,11 @@ impl WatchedFile {
 /// Names all files of the process, because a worker property in one of them applies to the others too.
 fn check_command(definition: &Definition) -> String {
     let mut words = vec![shell::program(), "check".to_owned()];
-    words.extend(definition.worker_path().map(|file| shell::option("-w", &file)));
+    words.extend(
+        definition
+            .worker_path()
+            .map(|file| shell::option("-w", &file)),
+    );
     let files: Vec<String> = definition
         .files_as_read
         .iter()

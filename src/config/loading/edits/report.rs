@@ -84,7 +84,8 @@ impl EditedFile {
                         properties.insert(printable(name));
                     }
                 }
-                let step = Step::shell_line("Check that the process can start with the edit", check);
+                let step =
+                    Step::shell_line("Check that the process can start with the edit", check);
                 ("changed", changed(&file, differences).step(step))
             }
             Edit::Unreadable(ErrorKind::NotFound) => (

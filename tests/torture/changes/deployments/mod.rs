@@ -203,10 +203,10 @@ impl Act for Deployments {
         let migrate = move || load::write(&server, &name, &transactions);
         if self.deployment.has_backlog {
             migrate();
-            self.stage.start_again(0).unwrap();
+            self.stage.check_and_start_again().unwrap();
             Vec::new()
         } else {
-            self.stage.start_again(0).unwrap();
+            self.stage.check_and_start_again().unwrap();
             self.stage.walposts[0].wait_streaming();
             vec![thread::spawn(migrate)]
         }

@@ -16,7 +16,7 @@ use crate::plan::{Store, mixed};
 use crate::settings::Settings;
 use crate::source;
 use crate::stage::{Servers, Stage};
-use crate::support::advice::{self, Follower, Kind};
+use crate::support::advice::{self, Follower, Kind, Meanwhile, Prediction};
 use crate::support::checker::{Findings, Promise};
 use crate::support::{Walpost, cleanup, connector, consumer, table_oracle, wait};
 use migration::{Migration, Tables, Target};
@@ -100,6 +100,8 @@ struct Round<'a> {
     tables: Tables,
     connector_file: PathBuf,
     offset_file: Option<PathBuf>,
+    /// Of a start that has not been followed up yet.
+    prediction: Option<Prediction>,
     steps: Vec<String>,
     /// The migrations, the problems, their steps, and what the commands have printed.
     transcript: String,
@@ -135,6 +137,7 @@ impl<'a> Round<'a> {
         }
         let arguments = connector::write_files(&worker, &[&connector]);
         let connector_file = arguments.last().unwrap().into();
+        let prediction = Prediction::make(&arguments, Meanwhile::Writes);
         let walpost = Walpost::start_files(arguments, &[]).allowing_any_warning();
         stage.walposts.push(walpost);
         Self {
@@ -144,6 +147,7 @@ impl<'a> Round<'a> {
             tables,
             connector_file,
             offset_file,
+            prediction: Some(prediction),
             steps: Vec::new(),
             transcript: String::new(),
         }
@@ -191,7 +195,11 @@ impl<'a> Round<'a> {
         }
         if process != Process::Running {
             self.stop();
-            self.stage.walposts[0] = self.stage.walposts[0].again();
+            let walpost = &mut self.stage.walposts[0];
+            let prediction = Prediction::make(walpost.arguments(), Meanwhile::Nothing);
+            self.transcript += &format!("check:\n{}", prediction.findings);
+            self.prediction = Some(prediction);
+            *walpost = walpost.again();
         }
         note
     }
@@ -214,7 +222,8 @@ impl<'a> Round<'a> {
 
     /// Takes walpost's steps until the topic of each table has `note`. Returns whether one of them was a setting.
     fn deliver(&mut self, note: &str) -> Result<bool, String> {
-        let mut follower = Follower::new(&self.connector_file);
+        let mut follower = Follower::new(&self.connector_file)
+            .checking(Meanwhile::Nothing, self.prediction.take());
         let mut first_delivery = None;
         // The connector can catch up before it has checked the catalog, which alone shows an unpublished table.
         let result = loop {

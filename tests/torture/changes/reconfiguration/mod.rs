@@ -18,7 +18,7 @@ use crate::plan::mixed;
 use crate::settings::Settings;
 use crate::source;
 use crate::stage::Servers;
-use crate::support::advice::{self, Follower, describe};
+use crate::support::advice::{self, Follower, Meanwhile, Prediction, describe};
 use crate::support::checker::Promise;
 use crate::support::scene::REPORT_STATISTICS;
 use crate::support::table_oracle::problems;
@@ -71,6 +71,8 @@ struct Round<'a> {
     file: ConnectorFile,
     /// The latest process, which may have ended.
     walpost: Walpost,
+    /// Of its start, until the next wait for delivery.
+    prediction: Option<Prediction>,
     /// The labels of the steps that were taken.
     steps: Vec<String>,
     transcript: String,
@@ -112,6 +114,7 @@ impl<'a> Round<'a> {
             file: ConnectorFile {
                 path: files.last().unwrap().into(),
             },
+            prediction: Some(Prediction::make(&files, Meanwhile::Nothing)),
             walpost: Walpost::start_files(files, &[]).allowing_any_warning(),
             steps: Vec::new(),
             transcript: String::new(),
@@ -137,7 +140,7 @@ impl<'a> Round<'a> {
                 Change::Partitions | Change::Published { .. } | Change::DeferrableKey
             );
             if is_in_file || process != Process::Running {
-                self.restart();
+                self.restart()?;
             }
             self.write();
             let status = self.resume()?;
@@ -184,7 +187,7 @@ impl<'a> Round<'a> {
             }
             Change::Skipped(letter) => {
                 self.file.set("skipped.operations", &format!("{letter},t"));
-                self.restart();
+                self.restart()?;
                 self.write();
                 self.resume()?;
                 self.file.set("skipped.operations", "t");
@@ -228,7 +231,7 @@ impl<'a> Round<'a> {
         self.scene.sql("update item set id = id + 1");
         self.write();
         if !self.walpost.is_running() {
-            self.restart();
+            self.restart()?;
         }
         self.resume()?;
         self.scene
@@ -241,7 +244,7 @@ impl<'a> Round<'a> {
             self.expect_equal_by_itself()?;
         }
         self.expect_no_silent_difference("after the changes")?;
-        self.restart();
+        self.restart()?;
         self.expect_no_silent_difference("after a restart")?;
         // Further writes show whether the steps have removed the cause. They can also bring a new problem.
         let mut passes = 0;
@@ -308,7 +311,8 @@ impl<'a> Round<'a> {
         &mut self,
         action: impl FnOnce(&mut Follower, &mut Walpost, &mut postgres::Client) -> Result<Value, String>,
     ) -> Result<Value, String> {
-        let mut follower = Follower::new(&self.file.path);
+        let mut follower =
+            Follower::new(&self.file.path).checking(Meanwhile::Nothing, self.prediction.take());
         let result = action(&mut follower, &mut self.walpost, self.scene.client());
         self.transcript += &follower.transcript;
         self.steps
@@ -327,9 +331,16 @@ impl<'a> Round<'a> {
         advice::wait_for_disconnect(self.scene.client());
     }
 
-    fn restart(&mut self) {
+    /// Half of the starts meet the next writes. The others settle first, so that `check` must predict any stop.
+    fn restart(&mut self) -> Result<(), String> {
         self.stop();
+        let meanwhile = [Meanwhile::Nothing, Meanwhile::Writes][self.rng.usize(..2)];
+        self.prediction = Some(Prediction::make(self.walpost.arguments(), meanwhile));
         self.walpost = self.walpost.again();
+        if meanwhile == Meanwhile::Nothing {
+            self.resume()?;
+        }
+        Ok(())
     }
 
     fn close(mut self) {
