@@ -7,8 +7,8 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::clock::Now;
-use super::status::actions::ActionLog;
 use super::reports::{About, Direction, State};
+use super::status::actions::ActionLog;
 use super::status::role::SlotRole;
 use super::telemetry::{Reporter, Telemetry};
 use crate::common::error::Class;
