@@ -43,6 +43,7 @@ enum Exception {
     UnavailableServer,
     OpenTransaction,
     UnpublishedTable,
+    UnusableFeature,
     UnreadEvents,
     RetriedRecovery,
     ExecutedStatement,
@@ -55,6 +56,7 @@ impl Exception {
             Self::UnavailableServer => "Kafka or the schema registry is unavailable",
             Self::OpenTransaction => "left a Kafka transaction open",
             Self::UnpublishedTable => "The publication does not send a selected table",
+            Self::UnusableFeature => "It streams without that feature",
             Self::UnreadEvents => "`SKIP`, with how far it got",
             Self::RetriedRecovery => "A recovery is tried again",
             Self::ExecutedStatement => "`apply.statement` fails for a waiting event",
@@ -69,7 +71,7 @@ impl Exception {
 enum Verdict {
     Delivers,
     Stops,
-    /// `check` could not examine the connector.
+    /// By an exception, the result says nothing about the start.
     Unknown,
 }
 
@@ -117,9 +119,14 @@ impl Prediction {
             code != 0,
             "check has ended with {code}: {report}"
         );
+        let lacks_only_features = checks
+            .iter()
+            .filter(|check| check["result"] == "fail")
+            .all(|check| check["subject"] == "marking" || check["subject"] == "comparison");
         match code {
             0 => prediction.verdict = Verdict::Delivers,
             EXIT_RETRIABLE => Exception::UnavailableServer.tolerate(),
+            _ if lacks_only_features => Exception::UnusableFeature.tolerate(),
             _ => prediction.verdict = Verdict::Stops,
         }
         prediction
