@@ -41,7 +41,6 @@ fn on_neon_the_file_has_the_users_own_role() {
         let written = fs::read_to_string(file(&scene)).unwrap();
         assert!(written.contains("${env:PGPASSWORD}"), "{written}");
     }
-    start(&scene).stop();
 
     let with_own_role = scene
         .connector()
@@ -54,6 +53,7 @@ fn on_neon_the_file_has_the_users_own_role() {
     assert_eq!(scene.number(roles), Some(0));
     scene.sql("create role walpost login replication password 'of-the-file'");
     prepare(&scene, &with_own_role, &[]).expect(0);
+    start(&scene).stop();
 }
 
 #[test]
