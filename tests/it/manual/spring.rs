@@ -16,14 +16,13 @@ const PAGE: &str = "docs/orms.md";
 /// Pays an order. The listener's thread then keeps the process running.
 const MAIN: &str = r#"package shop;
 
-import java.math.BigDecimal;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 
 @SpringBootApplication
 public class Main {
     public static void main(String[] orders) {
-        SpringApplication.run(Main.class).getBean(Shop.class).payOrder(orders[0], new BigDecimal("9.25"));
+        SpringApplication.run(Main.class).getBean(Shop.class).payOrder(orders[0], 925);
     }
 }
 "#;
@@ -35,7 +34,7 @@ const TABLES: &str = "create table orders (id text primary key, state text not n
     as 'begin insert into updated values (new.id); return new; end';
     create trigger note_update before update on outbox for each row execute function note_update()";
 
-const PAID: &str = "OrderEvent[state=paid, amount=9.25]";
+const PAID: &str = "OrderEvent[state=paid, cents=925]";
 
 /// The page's block in this `language` that contains `text`.
 fn sample(language: &str, text: &str) -> String {
