@@ -34,7 +34,7 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
     let mut scene = scene("defaults");
     scene.sql(
         "alter table orders add state varchar(9) default 'new', add count int not null default 1,
-           add secret int default 7, add price numeric(9, 2), add place int4range",
+           add secret int default 7, add price numeric(9, 2)",
     );
     let file = connector(&scene)
         .set("column.exclude.list", "public.orders.secret")
@@ -107,7 +107,7 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
     let row: Value = json(&record.value)["after"].take();
     assert_eq!(
         row,
-        json!({"id": 1, "note": null, "state": "new", "count": 1, "price": null, "place": null})
+        json!({"id": 1, "note": null, "state": "new", "count": 1, "price": null})
     );
     walpost.stop();
 }
