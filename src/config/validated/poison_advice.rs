@@ -118,7 +118,8 @@ mod tests {
         let in_words = Failure::poison("rejected");
         let with_step = Failure::poison("too large").step(Step::command("Raise it", &["raise"]));
         let outbox = SourceConnector::for_test(&[]);
-        let changes = SourceConnector::for_test(&[("change.events", "true")]);
+        let changes =
+            SourceConnector::for_test(&[("change.events", "true"), ("table.include.list", "")]);
         for source in [outbox, changes] {
             for (failure, remedy) in [(&in_words, SOURCE_REMEDY), (&with_step, "`raise`")] {
                 let line = explain_for_source(&source, failure).to_string();

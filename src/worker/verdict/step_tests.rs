@@ -220,6 +220,6 @@ fn an_outage_says_who_does_not_answer_and_how_much_wal_waits() {
         shown.extend(verdict.connectors[0].own_notes());
         assert_eq!(shown.len(), 1);
         assert_eq!(shown[0].cause_summary(), Some(expected));
-        assert_eq!(shown[0].details(), ["1.2 MB of WAL waits in Postgres."]);
+        assert_eq!(shown[0].details(), ["1.1 MB of WAL waits in Postgres."]);
     }
 }

@@ -368,8 +368,8 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
         .map(|record| record.header("trace"))
         .collect();
     assert_eq!(traces, [None, Some("abc")]);
-    let newer = tail.exactly(2)[1].json().to_string();
-    assert!(newer.contains(r#""trace":"abc""#), "{newer}");
+    let newer = tail.exactly(2)[1].value_text().to_owned();
+    assert_eq!(newer, r#"Struct{payload={"n": 2},trace=abc}"#);
 }
 
 /// Tools tidy the outbox: a purge of it is no event, and must not hold the slot back.
