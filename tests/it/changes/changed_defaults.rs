@@ -6,7 +6,7 @@ use super::switch::store_offset;
 use super::{connector, json, scene, tail};
 use crate::dry_run::shadow::shadow;
 use crate::support::command::run_files;
-use crate::support::{Connector, Scene, Walpost, consumer};
+use crate::support::{Connector, Scene, Walpost, consumer, wait};
 
 /// The notices of `walpost check`.
 fn notices(scene: &Scene, connector: &Connector) -> Vec<String> {
@@ -29,6 +29,11 @@ fn lines(notices: &[String]) -> Vec<&str> {
         .collect()
 }
 
+fn stored_offset(scene: &Scene) -> Value {
+    let mut records = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]);
+    records.pop().unwrap().json()
+}
+
 #[test]
 fn the_named_lines_keep_the_records_of_the_predecessor() {
     let mut scene = scene("defaults");
@@ -45,8 +50,7 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
     walpost.stop();
     assert_eq!(notices(&scene, &file), [""; 0], "this release has run");
 
-    let last = consumer::read(&scene.kafka.bootstrap(), &[&scene.offset_topic()]).pop();
-    let mut offset = last.unwrap().json();
+    let mut offset = stored_offset(&scene);
     let members = offset.as_object_mut().unwrap();
     members.remove("walpost_release").unwrap();
     store_offset(&scene, &scene.name, &offset);
@@ -68,9 +72,13 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
         assert!(checked.ends_with(shown.as_str().unwrap()), "{report}");
     }
 
-    // An ordinary start ends the notices, also if no event follows.
+    // The first offset of this release ends the notices. Any WAL leads to one, also without an event.
     let mut walpost = Walpost::start(&scene.worker(), &[&file]);
     walpost.wait_streaming();
+    scene.sql("create table other (id int); insert into other values (1)");
+    wait::until("the offset names this release", wait::SOON, || {
+        stored_offset(&scene)["walpost_release"].is_string()
+    });
     walpost.stop();
     assert_eq!(notices(&scene, &file), [""; 0], "after the upgrade");
 
