@@ -271,6 +271,10 @@ impl Lines {
             // A list without updates was no choice while updates had no effect.
             Self::SkippedUpdates => Some(lines),
             _ if connector.set_properties.contains(&lines.first()?.0) => None,
+            Self::OfTransform(..) => {
+                let declaration = router_declaration(connector, alias?);
+                Some([declaration, lines].concat())
+            }
             _ => Some(lines),
         }
     }
@@ -290,6 +294,19 @@ impl Lines {
             Self::SkippedUpdates => vec![("skipped.operations".to_owned(), skipped.to_owned())],
         }
     }
+}
+
+/// The lines that a file without `transforms` needs before it can set an option of its default router.
+fn router_declaration(connector: &SourceConnector, alias: &str) -> Vec<(String, String)> {
+    const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
+    let class = format!("transforms.{alias}.type");
+    if connector.set_properties.contains(&class) {
+        return Vec::new();
+    }
+    vec![
+        ("transforms".to_owned(), alias.to_owned()),
+        (class, ROUTER.to_owned()),
+    ]
 }
 
 fn skipped_with_updates(connector: &SourceConnector) -> String {

@@ -43,8 +43,14 @@ fn notices(predecessor: Predecessor, connector: &SourceConnector, shape: Shape) 
     source_notices(predecessor, &facts)
 }
 
+/// For a file that declares its router, unless it has change events.
 fn lines(predecessor: Predecessor, properties: &[(&str, &str)], shape: Shape) -> Vec<String> {
-    notices(predecessor, &SourceConnector::for_test(properties), shape)
+    let mut properties = properties.to_vec();
+    if !properties.contains(&CHANGES) {
+        properties.push(("transforms", "outbox"));
+        properties.push(("transforms.outbox.type", "EventRouter"));
+    }
+    notices(predecessor, &SourceConnector::for_test(&properties), shape)
         .into_iter()
         .flat_map(|notice| notice.steps)
         .map(|step| step.text)
@@ -129,6 +135,21 @@ fn a_router_has_replaced_only_the_nulls_of_the_value_and_the_headers() {
 }
 
 #[test]
+fn an_option_of_the_default_router_comes_with_its_declaration() {
+    let shape = Shape {
+        with_default: "payload",
+        ..Shape::default()
+    };
+    let found = notices(UPGRADE, &SourceConnector::for_test(&[UNVERIFIED]), shape);
+    let mut edited = vec![UNVERIFIED];
+    for step in &found[0].steps {
+        edited.push(step.text.split_once('=').unwrap());
+    }
+    assert_eq!(edited.len(), 4);
+    assert!(notices(UPGRADE, &SourceConnector::for_test(&edited), shape).is_empty());
+}
+
+#[test]
 fn only_the_transforms_that_reach_the_columns_have_replaced_their_nulls() {
     let shape = Shape {
         with_default: "type",
@@ -167,10 +188,10 @@ fn the_option_of_a_converter_belongs_where_that_converter_is_set() {
             CHANGES,
             ("migration.strategy", "snapshot"),
         ];
-        let worker = owned([&[("bootstrap.servers", "unused")], of_worker].concat());
+        let worker = owned([&[("bootstrap.servers", "unused")][..], of_worker].concat());
         let connector = crate::config::source_from_pairs(
             "test",
-            owned([&required, own].concat()),
+            owned([&required[..], own].concat()),
             &crate::config::WorkerPairs(worker),
         );
         let shape = Shape {
