@@ -253,11 +253,7 @@ struct Stop {
 impl Stop {
     /// Whether a constraint or a function has rejected an event while a sink ran its statement.
     fn is_from_statement(&self) -> bool {
-        self.message
-            .split_once("apply.statement: ")
-            .is_some_and(|(_, error)| {
-                error.contains(" violation: ") || error.contains(" raised an exception")
-            })
+        self.message.contains(" violation: ") || self.message.contains(" raised an exception")
     }
 
     fn of(walpost: &mut Walpost) -> Option<Self> {
