@@ -112,7 +112,10 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
     let name = scene.name.clone();
     let mut walpost = Walpost::start(&worker, &[]).allowing("invalid connector configuration");
-    walpost.wait_log("created the status topic");
+    wait::until("the status topic is there", wait::SOON, || {
+        let topic = worker.get("status.storage.topic");
+        scene.kafka.topics().contains_key(topic)
+    });
     let (mut tail, mut others) = (scene.tail("order"), neighbour.tail("order"));
     let connector = scene.connector();
     wait::until("the topic is there", wait::SOON, || {
