@@ -502,7 +502,7 @@ fn envelope<'a>(
         // Not remembered, because the events that fit the shallow form's envelope must keep it.
         envelope::build(layout()?, version.flatten())?
     } else {
-        let remembered = state.envelopes.schema(&payload_schema, version, &layout)?;
+        let remembered = state.envelopes.schema(&payload_schema, version, layout)?;
         // An event that is older than one of the columns must not define the envelope of later events.
         if options.ignore_missing
             && version.is_none()
@@ -511,7 +511,7 @@ fn envelope<'a>(
             })
         {
             state.envelopes = Envelopes::default();
-            state.envelopes.schema(&payload_schema, version, &layout)?
+            state.envelopes.schema(&payload_schema, version, layout)?
         } else {
             remembered
         }
