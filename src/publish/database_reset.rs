@@ -5,12 +5,14 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::{SourceConnector, Worker};
 use crate::postgres::Session;
-use crate::source::{Catalog, ReplicationSlot};
+use crate::source::{Catalog, Preflight, ReplicationSlot};
 
 /// The signs of a reset. They count only for a connector that has a stored offset.
 pub(super) struct DatabaseReset<'a> {
     connector: &'a SourceConnector,
     dropped: Dropped,
+    /// A table that was created again has lost its privileges.
+    has_readable_table: bool,
     owner: String,
 }
 
@@ -33,7 +35,8 @@ impl<'a> DatabaseReset<'a> {
         if worker.cluster.is_some() {
             return None;
         }
-        let publication = Catalog::new(session).publication(&connector.publication.name);
+        let catalog = Catalog::new(session);
+        let publication = catalog.publication(&connector.publication.name);
         let dropped = match publication.await.ok()? {
             Some(found)
                 if found.all_tables || !found.tables.is_empty() || !found.schemas.is_empty() =>
@@ -50,18 +53,26 @@ impl<'a> DatabaseReset<'a> {
         let sql = "SELECT nullif(pg_get_userbyid(datdba), current_user) FROM pg_database \
                    WHERE datname = current_database()";
         let owner = session.row("read the database's owner", sql).await.ok()?;
+        let tables = catalog.selected_tables(&connector.tables).await.ok()?;
         Some(Self {
             connector,
             dropped,
+            has_readable_table: tables.iter().any(|table| table.may_select),
             owner: owner.get(0)?.to_owned(),
         })
     }
 
-    /// The problem that replaces the `failures` of the preflight check, if the reset explains them all.
-    pub(super) fn explain(&self, failures: &[Failure]) -> Option<Failure> {
-        // One dropped table is an ordinary migration, and its problem has the exact statements.
-        let is_one_table = self.dropped == Dropped::Tables && failures.len() == 1;
-        if is_one_table || !failures.iter().all(follows_from_reset) {
+    /// The problem that replaces the failures of the preflight check, if the reset explains them all.
+    pub(super) fn explain(&self, found: &Result<Preflight, Vec<Failure>>) -> Option<Failure> {
+        let failures = match found {
+            Ok(preflight) => &preflight.outdated,
+            Err(failures) => failures,
+        };
+        let first = failures.first()?;
+        // The table has only left the publication, and its problem has the exact statement.
+        let is_unpublished =
+            self.dropped == Dropped::Tables && self.has_readable_table && failures.len() == 1;
+        if is_unpublished || !failures.iter().all(follows_from_reset) {
             return None;
         }
         let connector = self.connector;
@@ -72,7 +83,8 @@ impl<'a> DatabaseReset<'a> {
                 format!("it has neither slot {slot:?} nor publication {publication:?}"),
             ),
             Dropped::Tables => (
-                LogCode::TableNotPublished,
+                // A connector that may wait for its table recognizes that by the code.
+                first.code(),
                 format!("publication {publication:?} has lost all its tables"),
             ),
         };

@@ -176,13 +176,16 @@ pub(super) async fn preflight(
             found = Preflight::for_run(session, &following, route_table, &earlier).await;
         }
     }
-    if let Err(failures) = &found
+    if !matches!(&found, Ok(preflight) if preflight.outdated.is_empty())
         && let Some(reset) = DatabaseReset::find(session, worker, connector).await
-        && let Some(problem) = reset.explain(failures)
+        && let Some(problem) = reset.explain(&found)
         && let Ok(Some(store)) = load_store(worker, connector, ReadEnd::HighWatermark).await
         && store.loaded().is_some()
     {
-        return Err(vec![problem]);
+        match &mut found {
+            Ok(preflight) => preflight.outdated = vec![problem],
+            Err(failures) => *failures = vec![problem],
+        }
     }
     found
 }

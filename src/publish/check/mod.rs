@@ -120,14 +120,14 @@ pub(crate) async fn check_startup(
         }
         if facts.stored.is_some()
             && let Some(reset) = DatabaseReset::find(&session, worker, &connector).await
-            && let Err(failures) = Box::pin(Preflight::for_run(
+            && let found = Box::pin(Preflight::for_run(
                 &session,
                 &connector,
                 route_table,
                 &earlier,
             ))
             .await
-            && let Some(problem) = reset.explain(&failures)
+            && let Some(problem) = reset.explain(&found)
         {
             checks.add(Subject::Startup, Outcome::Failed(problem));
             return None;

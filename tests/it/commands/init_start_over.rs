@@ -327,6 +327,18 @@ fn after_a_reset_one_problem_leads_to_the_outbox_its_cleanup_and_its_events() {
     let mut walpost = init::start(&scene);
     assert_eq!(tail.exactly(2)[1].key_text(), "seed");
     walpost.stop();
+
+    // A migration tool's reset keeps the slot and the publication.
+    scene.sql("drop schema public cascade; create schema public");
+    expect_reset("run", &path);
+    let without_outbox = paste_step(&expect_reset("check", &path), " init --for ").expect(2);
+    paste_step(&without_outbox, " sql outbox ").expect(0);
+    expect_reset("run", &path);
+    paste_step(&expect_reset("check", &path), " init --for ").expect(0);
+    let mut walpost = init::start(&scene).allowing_any_warning();
+    scene.sql(&insert("new"));
+    assert_eq!(tail.exactly(3)[2].key_text(), "new");
+    walpost.stop();
 }
 
 #[test]

@@ -13,6 +13,7 @@ use postgres::Client;
 use serde_json::Value;
 
 use super::Walpost;
+use super::postgres::PASSWORD;
 use super::table_oracle::problems;
 pub(crate) use prediction::{Meanwhile, Prediction};
 pub(crate) use shell::paste;
@@ -235,7 +236,12 @@ impl Follower {
         } else {
             0
         };
-        let finished = paste(&step.text, port);
+        let line = if step.instruction.contains("PGPASSWORD") {
+            format!("export PGPASSWORD={PASSWORD}; {}", step.text)
+        } else {
+            step.text.clone()
+        };
+        let finished = paste(&line, port);
         let output = format!("{}{}", finished.stderr, finished.stdout);
         self.transcript += &output;
         // After a restart, the status or the exit message has the next problem.
