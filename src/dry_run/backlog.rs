@@ -164,7 +164,7 @@ impl Backlog {
         let summary =
             |effect: &str| format!("{event} is poison ({}), and {effect}", reason.summary);
         let row = if *is_of_snapshot {
-            "You can also correct the row, or delete the row and lose its event."
+            "The event is a row of the snapshot, so you can still correct it in its table."
         } else {
             "The event is in the WAL, so changing its row does not help."
         };
