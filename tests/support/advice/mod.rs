@@ -236,7 +236,12 @@ impl Follower {
         } else {
             0
         };
-        let line = if step.instruction.contains("PGPASSWORD") {
+        // A variable stays in the operator's shell, once a step has asked for it.
+        let has_password = self
+            .taken
+            .iter()
+            .any(|taken| taken.instruction.contains("PGPASSWORD"));
+        let line = if has_password {
             format!("export PGPASSWORD={PASSWORD}; {}", step.text)
         } else {
             step.text.clone()
@@ -274,7 +279,8 @@ impl Follower {
 
 fn printed_remedies(output: &str) -> Vec<Step> {
     let mut steps = Step::printed_in(output);
-    steps.retain(Step::is_remedy);
+    // The follower starts the process itself.
+    steps.retain(|step| step.is_remedy() && !step.is_command("run"));
     steps
 }
 

@@ -112,9 +112,12 @@ impl Step {
     }
 
     pub(crate) fn is_restart(&self) -> bool {
-        self.text
-            .split_once(' ')
-            .is_some_and(|(program, rest)| is_walpost(program) && rest.starts_with("restart "))
+        self.is_command("restart")
+    }
+
+    pub(super) fn is_command(&self, subcommand: &str) -> bool {
+        let mut words = self.text.split(' ');
+        words.next().is_some_and(is_walpost) && words.next() == Some(subcommand)
     }
 
     pub(super) fn is_among(&self, steps: &[Self]) -> bool {
