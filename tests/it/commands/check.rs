@@ -69,7 +69,7 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
             .scene
             .sql("alter table outbox drop constraint outbox_aggregatetype_check");
         insert(&mut outbox, 1, "no topic", 0);
-        fails(&outbox, &[&id(1), "delete the row"]);
+        fails(&outbox, &[&id(1), "correct it in its table"]);
         outbox.scene.sql("delete from outbox");
         insert(&mut outbox, 1, "new", 2_000_000);
         fails(&outbox, &[&id(1), "max.message.bytes"]);
