@@ -279,8 +279,10 @@ impl Follower {
 
 fn printed_remedies(output: &str) -> Vec<Step> {
     let mut steps = Step::printed_in(output);
-    // The follower starts the process itself.
-    steps.retain(|step| step.is_remedy() && !step.is_command("run"));
+    // The follower starts the process itself, and the tests do their own cleanup.
+    steps.retain(|step| {
+        step.is_remedy() && !step.is_command("run") && !step.text.contains(" --cleanup ")
+    });
     steps
 }
 
