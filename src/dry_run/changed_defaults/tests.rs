@@ -236,7 +236,11 @@ fn only_an_earlier_release_had_a_queue_without_order() {
 
 #[test]
 fn the_migration_guide_has_exactly_the_lines_that_differ_from_debezium() {
-    let page = include_str!("../../../docs/migrating-from-debezium.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/migrating-from-debezium.md"
+    );
+    let page = std::fs::read_to_string(path).unwrap();
     let (_, block) = page.split_once("```properties\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();
     let documented: BTreeSet<String> = block
