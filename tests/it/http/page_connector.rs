@@ -295,6 +295,7 @@ fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
         event_id(1),
         event_id(3)
     ));
+    let rejected = format!("{}-rejected", scene.name);
     let tolerant = view
         .clone()
         .named("tolerant")
@@ -303,10 +304,7 @@ fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
             "insert into copy (event_id) values (:id)",
         )
         .set("errors.tolerance", "all")
-        .set(
-            "errors.deadletterqueue.topic.name",
-            &format!("{}-rejected", scene.name),
-        )
+        .set("errors.deadletterqueue.topic.name", &rejected)
         .set("errors.deadletterqueue.order", "none");
     let other_topic = format!("CHANGES-{}", scene.name.to_uppercase());
     let other = view
@@ -335,21 +333,16 @@ fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
     browser.wait_text("#activity", "may have overwritten newer state", SOON);
     browser.wait_text("#letters-part", "1 pending", SOON);
 
-    // The discard outlasts its request, and then loses its connection.
+    // The discard outlasts its request, and then finds its record deleted.
     let mut migration = scene.connect();
     migration.batch_execute("begin; lock table inbox").unwrap();
     press(&browser, "Discard");
     press(&browser, "Discard");
     browser.wait_text("#said", "still in progress", SOON);
     browser.wait_text("#activity", "discard is in progress", SOON);
-    wait::until("the discard fails", SOON, || {
-        scene.sql(
-            "select pg_terminate_backend(pid) from pg_stat_activity
-             where datname = current_database() and wait_event_type = 'Lock'",
-        );
-        browser.text("#activity").contains("discard failed")
-    });
+    scene.kafka.delete_topic(&rejected);
     migration.batch_execute("rollback").unwrap();
+    browser.wait_text("#activity", "discard failed", SOON);
 
     // The padding of the key column is a part of the key.
     open(&browser, &mut walpost, "order-view");
