@@ -53,6 +53,8 @@ fn assert_reported(walpost: &mut Walpost, cause: &str, line: &str) {
     }
     assert!(walpost.get("/page/fleet").body.contains(cause));
     let printed = run(&["status", &format!("127.0.0.1:{}", walpost.port())]).stdout;
+    // The status separates thousands.
+    let printed = printed.replace(',', "");
     let result = format!("({cause}): published {} row", last["published_rows"]);
     let is_recovery =
         |line: &str| line.contains("Recovered automatically") && line.contains(&result);
