@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::rows::Rows;
 use super::{Prediction, Router, poison_reason};
@@ -112,6 +112,7 @@ impl Backlog {
             router,
             rehearsal,
             is_in_snapshot: false,
+            deadline: Instant::now() + limit,
             limits: RecordLimits::new(&producer_options(worker, connector, BatchSize::default()))?,
             leaders: inspector.topics().await?,
             inspector,
@@ -192,6 +193,8 @@ struct Scan {
     router: Router,
     rehearsal: Rehearsal,
     is_in_snapshot: bool,
+    /// A read that always finds data never yields, so a timeout alone would not end it.
+    deadline: Instant,
     limits: RecordLimits,
     inspector: Inspector,
     leaders: Leaders,
@@ -248,7 +251,7 @@ impl Scan {
         let mut table = None;
         let mut rows = 0;
         while reader.ask().await? {
-            if self.has_stopped() || rows >= MAX_SNAPSHOT_ROWS {
+            if self.has_stopped() || rows >= MAX_SNAPSHOT_ROWS || Instant::now() >= self.deadline {
                 return Ok(());
             }
             match reader.next_event()? {
@@ -284,7 +287,7 @@ impl Scan {
         let tables = self.rehearsal.ownership.clone();
         let mut stream =
             TemporaryStream::copy(session, connector, route_table, delivered, tables).await?;
-        while stream.position() < end && !self.has_stopped() {
+        while stream.position() < end && !self.has_stopped() && Instant::now() < self.deadline {
             self.found.unread_wal = Some(stream.position()..end);
             let read = match stream.next_with_details() {
                 Ok(Some((event, details))) => self.route(event, &details).await,
