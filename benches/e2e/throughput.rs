@@ -10,6 +10,9 @@ use crate::harness::workload::{FORMATS, PLAIN, Workload};
 /// The share of the batched ceiling that a plain backlog should reach with `transport=auto`.
 const AUTO_TARGET: f64 = 0.9;
 
+/// The batching transport, and both delivery modes with this build and with the baseline.
+const RUNS_PER_ROUND: usize = 5;
+
 /// jsonb payload, string key, the router's defaults, at one and at a hundred rows a transaction; the
 /// latter also into a topic with one partition, which takes one request at a time.
 pub(crate) fn plain(stage: &Stage, options: &Options) {
@@ -48,20 +51,26 @@ fn compare(
         if partitions == 1 { "" } else { "s" }
     ));
     // The discarding readers confirm nothing and share a slot.
-    let slots = 2 + 4 * options.rounds;
+    let slots = 2 + RUNS_PER_ROUND * options.rounds;
     let backlog = Backlog::write(stage, workload, rows, per_transaction, partitions, slots);
-    let (mut results, mut pairs) = (Results::default(), Vec::new());
+    let mut results = Results::default();
+    let mut at_least_once_pairs = Vec::new();
+    let mut exactly_once_pairs = Vec::new();
     for round in 0..options.rounds {
         let plain = discard(&backlog, Gear::Plain);
         let batched = discard(&backlog, Gear::Batched);
         let run = |slot: usize, setup: Setup| {
-            contender::walpost(&backlog, backlog.slot(2 + 4 * round + slot), setup)
+            contender::walpost(
+                &backlog,
+                backlog.slot(2 + RUNS_PER_ROUND * round + slot),
+                setup,
+            )
         };
         let with_auto = Setup {
             transport: Some("auto"),
             ..Setup::default()
         };
-        let auto = run(3, with_auto);
+        let auto = run(4, with_auto);
         let (at_least, baseline) = options.paired(round, |baseline| {
             let setup = Setup {
                 baseline,
@@ -69,8 +78,15 @@ fn compare(
             };
             run(usize::from(baseline), setup)
         });
-        pairs.extend(baseline.map(|baseline| (at_least, baseline)));
-        let exactly = run(2, Delivery::ExactlyOnce.into());
+        at_least_once_pairs.extend(baseline.map(|baseline| (at_least, baseline)));
+        let (exactly, baseline) = options.paired(round, |baseline| {
+            let setup = Setup {
+                baseline,
+                ..Delivery::ExactlyOnce.into()
+            };
+            run(2 + usize::from(baseline), setup)
+        });
+        exactly_once_pairs.extend(baseline.map(|baseline| (exactly, baseline)));
         let figures = Round {
             plain,
             batched,
@@ -85,8 +101,9 @@ fn compare(
         .debezium
         .then(|| contender::debezium(&backlog, backlog.slot(1)));
     report::table(&results, debezium);
-    if !pairs.is_empty() {
-        report::against_baseline(&pairs);
+    if options.baseline.is_some() {
+        report::against_baseline("at least once", &at_least_once_pairs);
+        report::against_baseline("exactly once", &exactly_once_pairs);
     }
     results
 }

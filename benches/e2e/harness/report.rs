@@ -159,13 +159,13 @@ pub(crate) fn auto_target(results: &Results, least: f64) {
 }
 
 /// The ratios of this build's runs to the baseline's: their median and range.
-pub(crate) fn against_baseline(pairs: &[(Run, Run)]) {
+pub(crate) fn against_baseline(delivery: &str, pairs: &[(Run, Run)]) {
     let ratio = |figure: fn(&Run) -> f64| {
         let ratio = |(ours, theirs): &(Run, Run)| figure(ours) / figure(theirs);
         median_and_range(&Vec::from_iter(pairs.iter().map(ratio)))
     };
     println!(
-        "against the baseline: {} of its events/s, {} of its CPU time",
+        "{delivery}, against the baseline: {} of its events/s, {} of its CPU time",
         ratio(|run| run.rate),
         ratio(|run| run.cpu_per_million)
     );
