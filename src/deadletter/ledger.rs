@@ -63,9 +63,12 @@ pub(crate) struct LetterTally {
 impl LetterTally {
     /// Ignores an audit record that settles no letter.
     pub(crate) fn add_audit(&mut self, audit: &Audit) {
-        let Some(id) = audit.letter.filter(|_| audit.action.settles()) else {
+        let Some(id) = audit.letter else {
             return;
         };
+        if !audit.action.settles() {
+            return;
+        }
         self.ledger.settle(id);
         if audit.action == Action::Replayed {
             self.replayed += 1;

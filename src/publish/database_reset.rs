@@ -5,7 +5,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::{SourceConnector, Worker};
 use crate::postgres::Session;
-use crate::source::{Catalog, Preflight, ReplicationSlot};
+use crate::source::{Catalog, ReplicationSlot};
 
 /// The signs of a reset. They count only for a connector that has a stored offset.
 pub(super) struct DatabaseReset<'a> {
@@ -63,11 +63,7 @@ impl<'a> DatabaseReset<'a> {
     }
 
     /// The problem that replaces the failures of the preflight check, if the reset explains them all.
-    pub(super) fn explain(&self, found: &Result<Preflight, Vec<Failure>>) -> Option<Failure> {
-        let failures = match found {
-            Ok(preflight) => &preflight.outdated,
-            Err(failures) => failures,
-        };
+    pub(super) fn explain(&self, failures: &[Failure]) -> Option<Failure> {
         let first = failures.first()?;
         // The table has only left the publication, and its problem has the exact statement.
         let is_unpublished =

@@ -147,7 +147,7 @@ pub(super) async fn preflight(
     let mut found = Preflight::for_run(session, connector, route_table, &unlisted).await;
     // A killed predecessor is not fenced yet, and its open transaction would block the full read.
     for end in [ReadEnd::LastStableOffset, ReadEnd::HighWatermark] {
-        if matches!(&found, Ok(preflight) if preflight.outdated.is_empty()) {
+        if Preflight::failures(&found).is_empty() {
             break;
         }
         if let Some(telemetry) = telemetry {
@@ -176,9 +176,9 @@ pub(super) async fn preflight(
             found = Preflight::for_run(session, &following, route_table, &earlier).await;
         }
     }
-    if !matches!(&found, Ok(preflight) if preflight.outdated.is_empty())
+    if !Preflight::failures(&found).is_empty()
         && let Some(reset) = DatabaseReset::find(session, worker, connector).await
-        && let Some(problem) = reset.explain(&found)
+        && let Some(problem) = reset.explain(Preflight::failures(&found))
         && let Ok(Some(store)) = load_store(worker, connector, ReadEnd::HighWatermark).await
         && store.loaded().is_some()
     {

@@ -265,18 +265,23 @@ impl Lines {
             alias.unwrap_or_default(),
             &skipped_with_updates(connector),
         );
-        match self {
+        if matches!(self, Self::SkippedUpdates) {
             // The line would also drop the updates of the other tables.
-            Self::SkippedUpdates if facts.change_tables().next().is_some() => Some(Vec::new()),
-            // A list without updates was no choice while updates had no effect.
-            Self::SkippedUpdates => Some(lines),
-            _ if connector.set_properties.contains(&lines.first()?.0) => None,
-            Self::OfTransform(..) => {
-                let declaration = router_declaration(connector, alias?);
-                Some([declaration, lines].concat())
+            if facts.change_tables().next().is_some() {
+                return Some(Vec::new());
             }
-            _ => Some(lines),
+            // A list without updates was no choice while updates had no effect.
+            return Some(lines);
         }
+        let (property, _) = lines.first()?;
+        if connector.set_properties.contains(property) {
+            return None;
+        }
+        if matches!(self, Self::OfTransform(..)) {
+            let declaration = router_declaration(connector, alias?);
+            return Some([declaration, lines].concat());
+        }
+        Some(lines)
     }
 
     fn with(self, converter_prefix: &str, alias: &str, skipped: &str) -> Vec<(String, String)> {

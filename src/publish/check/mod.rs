@@ -127,7 +127,7 @@ pub(crate) async fn check_startup(
                 &earlier,
             ))
             .await
-            && let Some(problem) = reset.explain(&found)
+            && let Some(problem) = reset.explain(Preflight::failures(&found))
         {
             checks.add(Subject::Startup, Outcome::Failed(problem));
             return None;

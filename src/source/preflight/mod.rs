@@ -112,6 +112,14 @@ impl Preflight {
         check.finish(found)
     }
 
+    /// The fatal problems that [`Preflight::for_run`] has found, or else the outdated tables and columns.
+    pub(crate) fn failures(found: &Result<Self, Vec<Failure>>) -> &[Failure] {
+        match found {
+            Ok(preflight) => &preflight.outdated,
+            Err(failures) => failures,
+        }
+    }
+
     /// The problems that keep a first start from publishing all rows of its tables.
     ///
     /// # Errors
