@@ -54,12 +54,8 @@ pub(crate) struct TopicSettings {
 
 impl TopicSettings {
     fn parse(entries: &ConfigEntries) -> Self {
-        let policy = |text: &String| CleanupPolicy {
-            compacts: text.contains("compact"),
-            deletes: text.contains("delete"),
-        };
         Self {
-            cleanup_policy: entries.get("cleanup.policy").map(policy),
+            cleanup_policy: policy(entries, "cleanup.policy"),
             retention_ms: value(entries, "retention.ms"),
             retention_bytes: value(entries, "retention.bytes"),
             delete_retention_ms: value(entries, "delete.retention.ms"),
@@ -102,12 +98,31 @@ impl TopicSettings {
 pub(crate) struct BrokerSettings {
     pub(crate) auto_create_topics: Option<bool>,
     pub(crate) default_replication_factor: Option<i32>,
+    pub(crate) log_cleanup_policy: Option<CleanupPolicy>,
     pub(crate) log_retention_ms: Option<u128>,
     /// The default of a topic's `max.message.bytes`.
     pub(crate) message_max_bytes: Option<usize>,
     pub(crate) min_insync_replicas: Option<i32>,
     pub(crate) socket_request_max_bytes: Option<usize>,
     pub(crate) transaction_max_timeout_ms: Option<u128>,
+}
+
+impl BrokerSettings {
+    /// The settings of a topic that is created with `overrides`, with the broker's defaults for how it loses records.
+    pub(crate) fn new_topic(&self, overrides: &ConfigEntries) -> TopicSettings {
+        let own = TopicSettings::parse(overrides);
+        TopicSettings {
+            cleanup_policy: own.cleanup_policy.or(self.log_cleanup_policy),
+            ..own
+        }
+    }
+}
+
+fn policy(entries: &ConfigEntries, name: &str) -> Option<CleanupPolicy> {
+    entries.get(name).map(|text| CleanupPolicy {
+        compacts: text.contains("compact"),
+        deletes: text.contains("delete"),
+    })
 }
 
 fn value<T: FromStr>(entries: &ConfigEntries, name: &str) -> Option<T> {
@@ -158,6 +173,7 @@ impl Inspector {
         Ok(BrokerSettings {
             auto_create_topics: value(&entries, "auto.create.topics.enable"),
             default_replication_factor: value(&entries, "default.replication.factor"),
+            log_cleanup_policy: policy(&entries, "log.cleanup.policy"),
             log_retention_ms: value(&entries, "log.retention.ms"),
             message_max_bytes: value(&entries, "message.max.bytes"),
             min_insync_replicas: value(&entries, "min.insync.replicas"),

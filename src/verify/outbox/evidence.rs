@@ -12,6 +12,7 @@ use super::rows::Row;
 use super::{Comparison, PendingRows, last_routing_change, letters};
 use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
+use crate::kafka::BrokerSettings;
 use crate::offset::{Checkpoint, Horizon, RowScope, XminSample};
 use crate::producer::creation_group;
 use crate::source::{ComparedTable, Condition, Selection, counted_changes};
@@ -169,15 +170,24 @@ pub(super) async fn gather_evidence(
         .topics
         .describe(&names, &rules.checkpoints)
         .await?;
+    let may_create_topic = rules.publishes
+        && evidence
+            .topics
+            .iter()
+            .any(|topic| topic.partitions.is_empty());
+    let broker = if may_create_topic {
+        comparison.topics.broker_settings().await?
+    } else {
+        BrokerSettings::default()
+    };
     for (name, topic) in names.iter().zip(&mut evidence.topics) {
         topic.compacted_until_ms = rules.compacted_until_ms.get(name).copied();
         topic.has_lost_records = rules.lost_topics.contains(name);
         let group = creation_group(connector.delivery.topic_creation.as_ref(), name)?;
-        let policy = group
-            .as_ref()
-            .and_then(|it| it.settings.get("cleanup.policy"));
-        topic.will_be_compacted =
-            topic.partitions.is_empty() && policy.is_some_and(|it| it.contains("compact"));
+        let overrides = group.map(|group| group.settings).unwrap_or_default();
+        // Many principals may not read the broker's settings. Kafka's own default is not to compact.
+        topic.will_be_compacted = topic.partitions.is_empty()
+            && broker.new_topic(&overrides).is_compacted() == Some(true);
     }
     evidence.add_letters(letters::read(connector, &comparison.tables).await?);
     let mut keys = HashFilter::for_count(absent.len());

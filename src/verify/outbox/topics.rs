@@ -21,7 +21,8 @@ use crate::common::log::{LogCode, warn};
 use crate::common::record::wall_clock_ms;
 use crate::config::{SourceConnector, TransformKind};
 use crate::kafka::{
-    ScanStart, ScannedPartition, TopicReader, TopicSettings, short_topic_id, spawn_detached,
+    BrokerSettings, ScanStart, ScannedPartition, TopicReader, TopicSettings, short_topic_id,
+    spawn_detached,
 };
 use crate::offset::Checkpoint;
 
@@ -464,6 +465,11 @@ impl Topics {
             .into_iter()
             .map(|topic| (topic, TopicSettings::default()));
         Ok(asked.into_iter().zip(configs).chain(unknown).collect())
+    }
+
+    pub(super) async fn broker_settings(&self) -> Result<BrokerSettings, Failure> {
+        let settings = self.reader.inspector.broker_settings().await;
+        settings.map_err(|error| error.failure("read the broker's defaults for a missing topic"))
     }
 
     fn configured(&self, name: &str, config: &TopicSettings) -> Topic {

@@ -1,8 +1,9 @@
 //! A key's events are recovered in commit order, or the recovery stops.
 
-use crate::support::Postgres;
+use crate::support::kafka::Options;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::postgres::Shutdown;
+use crate::support::{Kafka, Postgres, Scene};
 
 const UNKNOWN_ORDER: [&str; 3] = ["nothing to show the order", "--force", "resend the newest"];
 const CONTRADICTED: &str = "contradict the version column";
@@ -196,6 +197,27 @@ fn a_topic_that_the_recovery_would_create_with_compaction_counts_as_compacted() 
     overlap(&mut outbox, "null");
     outbox.run(&["recover", "--dry-run"]).expect(0);
     outbox = outbox.set("topic.creation.default.cleanup.policy", "compact");
+    outbox.run(&["recover"]).expect(3).says(&UNKNOWN_ORDER);
+}
+
+#[test]
+fn a_topic_that_the_broker_would_create_with_compaction_counts_as_compacted() {
+    let kafka = Kafka::start(&Options {
+        properties: &[("log.cleanup.policy", "compact")],
+        ..Options::default()
+    });
+    let scene = Scene::bare("order", Postgres::shared(), kafka);
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql").set("outbox.sequence.column", "seq");
+    outbox.start().stop();
+    outbox.scene.drop_slot();
+    overlap(&mut outbox, "null");
+    let without_topic_creation = outbox.connector.clone();
+    outbox = outbox
+        .set("topic.creation.default.partitions", "1")
+        .set("topic.creation.default.replication.factor", "1")
+        .set("topic.creation.default.cleanup.policy", "delete");
+    outbox.run(&["recover", "--dry-run"]).expect(0);
+    outbox.connector = without_topic_creation;
     outbox.run(&["recover"]).expect(3).says(&UNKNOWN_ORDER);
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Topic {
     pub(crate) may_be_compacted: bool,
     /// The topic may have been compacted until this time.
     pub(crate) compacted_until_ms: Option<i64>,
-    /// The topic does not exist, and the connector would create it with compaction.
+    /// The topic does not exist, and `topic.creation.*` or the broker's default would make it compacted.
     pub(crate) will_be_compacted: bool,
     pub(crate) max_record_bytes: Option<usize>,
     /// A column sets the records' timestamps, so they do not say when a record was written.
