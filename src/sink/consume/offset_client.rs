@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
+use crate::common::check_result::name_topics;
 use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
 use crate::common::log::LogCode;
@@ -228,14 +229,44 @@ impl OffsetClient {
         Ok(logs.collect())
     }
 
-    /// The log offsets and committed offset of every partition of the sink's topics. Fails if a
+    /// The log offsets and committed offset of every partition that the sink may describe. Fails if a
     /// partition has no leader.
     pub(in crate::sink) fn all_logs(
         &self,
         sink: &SinkConnector,
     ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
-        let topic_partitions = self.partitions(sink)?;
-        let logs = self.logs(topic_partitions.clone())?;
+        self.logs_of_each(&self.partitions(sink)?)
+    }
+
+    /// As [`OffsetClient::all_logs`], but also fails if Kafka does not say whether a topic exists. The consumer
+    /// group may have a checkpoint in that topic.
+    pub(in crate::sink) fn logs_for_first_start(
+        &self,
+        sink: &SinkConnector,
+    ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
+        let TopicAccess {
+            partitions,
+            mut denied,
+        } = self.access(sink, &StoredOffsets::default())?;
+        // The `Describe` ACL is enough to fetch a topic's offsets.
+        denied.retain(|name| partitions.iter().all(|(topic, _)| topic != name));
+        if !denied.is_empty() {
+            return Err(Failure::retriable(format!(
+                "find out whether the sink has already read {}: not authorized; grant the Read ACL to the \
+                 sink's principal",
+                name_topics(&denied)
+            ))
+            .coded(LogCode::KafkaAclMissing));
+        }
+        self.logs_of_each(&partitions)
+    }
+
+    /// As [`OffsetClient::logs`], but fails instead of omitting a partition.
+    fn logs_of_each(
+        &self,
+        topic_partitions: &[TopicPartition],
+    ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
+        let logs = self.logs(topic_partitions.to_vec())?;
         match topic_partitions
             .iter()
             .find(|topic_partition| !logs.contains_key(topic_partition))

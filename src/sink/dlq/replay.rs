@@ -64,7 +64,7 @@ pub(crate) async fn replay(
     let stored = StoredOffsets::read(read_model.db(), sink).await?;
     if !stored.has_started() {
         let logs = OffsetClient::new(sink)?
-            .run_once(sink, OffsetClient::all_logs)
+            .run_once(sink, OffsetClient::logs_for_first_start)
             .await?;
         first_start::verify(sink, &read_model, &stored, &logs).await?;
     }

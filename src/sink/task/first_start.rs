@@ -27,7 +27,7 @@ impl Task {
             }
             return Ok(());
         }
-        let logs = match self.all_logs() {
+        let logs = match self.logs_for_first_start() {
             Ok(logs) => logs,
             // The sink must not be ready before it knows which records it skips.
             Err(failure) if resets_to(sink, "latest") => return Err(failure),
@@ -45,7 +45,7 @@ impl Task {
 
     /// Stores a first start, or fails if the sink is not new. The inbox may also have been emptied under the task.
     pub(super) fn require_first_start(&mut self, stored: &StoredOffsets) -> Result<(), Failure> {
-        let logs = self.all_logs();
+        let logs = self.logs_for_first_start();
         let Some(logs) = self.none_if_unavailable(logs)? else {
             return Ok(());
         };
@@ -55,15 +55,15 @@ impl Task {
         self.block_on(first_start::record(sink, read_model, stored, &logs))
     }
 
-    fn all_logs(&self) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
+    fn logs_for_first_start(&self) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
         let sink = &self.context.sink;
         if resets_to(sink, "latest") {
             // The records of an open transaction must not be skipped.
             let client = OffsetClient::with_isolation(sink)?;
-            return self.block_on(client.run_once(sink, OffsetClient::all_logs));
+            return self.block_on(client.run_once(sink, OffsetClient::logs_for_first_start));
         }
         self.context
             .offset_client
-            .with(sink, |client| client.all_logs(sink))
+            .with(sink, |client| client.logs_for_first_start(sink))
     }
 }

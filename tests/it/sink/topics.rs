@@ -378,4 +378,15 @@ fn missing_acls_on_the_group_the_configuration_or_one_topic_are_reported() {
     expect_effects(&mut scene, 21);
     walpost.wait_ready();
     walpost.stop();
+
+    // A denied topic hides the checkpoint that tells an emptied inbox from a new one.
+    scene.sql("truncate inbox");
+    scene.kafka.deny(&all);
+    let connector = connector.without("topics.regex").set("topics", &member);
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    walpost.wait_log(r#""streaming""#);
+    assert_eq!(scene.number("select count(*) from inbox"), Some(0));
+    scene.kafka.undeny(&all);
+    walpost.expect_exit(2, &["the inbox has no offsets of sink"]);
+    expect_effects(&mut scene, 21);
 }
