@@ -12,7 +12,8 @@ use crate::common::diagnostic::Step;
 pub(crate) enum MarkCause {
     ColumnAdded = 0,
     ColumnRenamed = 1,
-    /// Also a rewrite by `ALTER COLUMN … TYPE … USING` that keeps the type.
+    /// Also a rewrite by `ALTER COLUMN … TYPE … USING` that keeps the type, and an added or dropped attribute of a
+    /// composite type.
     ColumnRetyped = 2,
     ColumnReplaced = 3,
     LabelRenamed = 4,
@@ -102,7 +103,9 @@ impl MarkCause {
         match self {
             Self::ColumnAdded => "a column was added with a default",
             Self::ColumnRenamed => "a column was renamed",
-            Self::ColumnRetyped => "a column's type or values were changed by ALTER COLUMN",
+            Self::ColumnRetyped => {
+                "a column's type or values were changed by ALTER COLUMN or ALTER TYPE"
+            }
             Self::ColumnReplaced => "a column was replaced or newly published",
             Self::LabelRenamed => "an enum's label was renamed",
             Self::RowsDiffer => "a comparison has found missing or stale rows",

@@ -1,6 +1,7 @@
 //! Queries for changes that the model cannot show. They read the `xmin` of catalog rows, or the files and
 //! statistics of tables.
 
+use super::type_members::contained_types;
 use super::{Catalog, SCHEMAS_SINCE, oid_array, policies_allow_all};
 use crate::common::error::Failure;
 use crate::postgres::{epoch_microseconds, literal};
@@ -13,15 +14,15 @@ const OTHER_TABLE: &str = "ROW(c.oid, relname, relnamespace, relkind, relpersist
 
 impl Catalog<'_> {
     /// A value that changes with every schema, enum, publication and partitioned table, with the columns and keys of
-    /// `tables`, and with any DDL on their `pg_class` rows or those of their partitions and children. Of the other
-    /// tables it has [`OTHER_TABLE`], and nothing of temporary ones. It costs the server far less than a
-    /// [`Coverage`](crate::source::Coverage).
+    /// `tables`, with the composite types in those columns, and with any DDL on their `pg_class` rows or those of their
+    /// partitions and children. Of the other tables it has [`OTHER_TABLE`], and nothing of temporary ones. It costs the
+    /// server far less than a [`Coverage`](crate::source::Coverage).
     pub(crate) async fn version(
         self,
         tables: impl Iterator<Item = u32>,
     ) -> Result<String, Failure> {
         let tables = oid_array(tables);
-        let columns = format!("pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0");
+        let contained = contained_types("SELECT atttypid FROM own_columns");
         let keys = format!("pg_index WHERE indrelid = ANY ({tables}) AND indisunique");
         let mut catalogs = vec![
             "pg_namespace WHERE nspname !~ '^pg_(toast_)?temp_'",
@@ -30,7 +31,9 @@ impl Catalog<'_> {
             "pg_enum",
             "pg_publication",
             "pg_publication_rel",
-            &columns,
+            "own_columns",
+            "pg_attribute WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
+             SELECT (SELECT typrelid FROM pg_type WHERE oid = id) FROM contained GROUP BY id))",
             &keys,
         ];
         if self.session.version().await? / 10_000 >= SCHEMAS_SINCE {
@@ -46,6 +49,8 @@ impl Catalog<'_> {
         let sql = format!(
             "SET LOCAL jit = off; WITH RECURSIVE own (id) AS (SELECT unnest({tables}) \
              UNION SELECT inhrelid FROM pg_inherits JOIN own ON inhparent = id), \
+             own_columns AS (SELECT xmin, atttypid FROM pg_attribute \
+             WHERE attrelid = ANY ({tables}) AND attnum > 0), {contained}, \
              tables (oid, state) AS (SELECT c.oid, CASE WHEN id IS NOT NULL OR relkind = 'p' \
              THEN c.xmin::text ELSE {OTHER_TABLE}::text END FROM pg_class c LEFT JOIN own ON id = c.oid \
              WHERE relkind IN ('r', 'p', 'f') AND relpersistence <> 't') SELECT ARRAY[{}]",

@@ -25,6 +25,7 @@ mod storage;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
+mod type_members;
 mod types;
 
 use std::collections::HashMap;
@@ -46,6 +47,7 @@ pub(crate) use publication_updates::{PublicationRows, UpdateCount};
 pub(super) use selection::Selection;
 pub(crate) use storage::Storage;
 pub(crate) use table::{Column, Key, Renamed, Table, TableName};
+pub(crate) use type_members::TypeMembers;
 pub(super) use types::{Types, text_type};
 
 /// The fields that every [`Table`] has. The flag for a detach came with Postgres 14, hence `to_jsonb`.

@@ -107,11 +107,6 @@ impl Catalog<'_> {
 }
 
 impl Types {
-    pub(in crate::source) fn enum_oids(&self) -> Vec<u32> {
-        let enums = self.0.values().filter(|row| row.class == 'e');
-        enums.map(|row| row.oid).collect()
-    }
-
     /// See [`Catalog::column_types`].
     pub(super) fn of_columns(
         &self,

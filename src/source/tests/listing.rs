@@ -46,7 +46,10 @@ impl Database {
             RecordShape::default()
         });
         let it = listing.await?;
-        Ok(format!("{:?}", (it.tables, it.partitioned, it.enum_labels)))
+        Ok(format!(
+            "{:?}",
+            (it.tables, it.partitioned, it.type_members)
+        ))
     }
 
     async fn lock(&self, table: &str) {
@@ -158,7 +161,43 @@ async fn an_earlier_listing_gives_the_same_tables_as_a_new_one() {
         let stream = StreamTables { own, checked };
         let listing = streamed_tables(session, &connector, route_table, shape_of, &stream);
         let it = listing.await.unwrap();
-        let tables = format!("{:?}", (it.tables, it.partitioned, it.enum_labels));
+        let tables = format!("{:?}", (it.tables, it.partitioned, it.type_members));
         assert_eq!(tables, database.list().await.unwrap(), "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn a_listing_follows_the_types_that_a_column_contains() {
+    let database = Database::start().await;
+    let session = &database.listing;
+    let connector = connector(database.server.database(), "public.plain");
+    let types = "CREATE TYPE size AS ENUM ('large'); CREATE TYPE sizes AS RANGE (subtype = size); \
+        CREATE TYPE pair AS (x int, sizes sizes); CREATE DOMAIN pairs AS pair[]; \
+        CREATE TYPE parcel AS (pairs pairs, brief brief); CREATE TYPE unused AS (x int); \
+        ALTER TABLE plain ADD parcels parcel[]";
+    database.migration.execute(types).await.unwrap();
+    let checksum = async || {
+        let shape_of: ShapeOf = |_, _, _, _| RecordShape::default();
+        let listing = captured_tables(session, &connector, route_table, shape_of);
+        let captured = listing.await.unwrap();
+        captured.version_of(&captured.tables[0])
+    };
+    let own = OwnTables::new();
+    for (sql, is_current, keeps_text) in [
+        ("ALTER TYPE unused ADD ATTRIBUTE y int", true, true),
+        ("ALTER TYPE pair RENAME ATTRIBUTE x TO z", false, true),
+        ("ALTER TYPE pair ADD ATTRIBUTE y int", false, false),
+        ("ALTER TYPE pair DROP ATTRIBUTE z", false, false),
+        ("ALTER TYPE size RENAME VALUE 'large' TO 'xl'", false, false),
+        ("ALTER TABLE brief DROP id", false, false),
+        ("ALTER TYPE parcel DROP ATTRIBUTE pairs", false, false),
+        ("ALTER TYPE pair DROP ATTRIBUTE y", true, true),
+    ] {
+        let earlier = list_catalog(session, &connector, &own).await.unwrap();
+        let before = checksum().await;
+        database.migration.execute(sql).await.unwrap();
+        let found = earlier.is_current(session).await.unwrap();
+        assert_eq!(found, is_current, "{sql}");
+        assert_eq!(checksum().await == before, keeps_text, "{sql}");
     }
 }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | Tables | OID, file XOR OID, `hides_columns`, `key_schemas`, and the lists of columns, key columns and partitions |
 //! | Marks | OID, a bit for each cause, LSN, and the flags `has_snapshot_begun` (1) and `was_snapshot_queued` (2) |
-//! | Enums | OID, count, hash |
+//! | Enums and composite types | OID, count, hash |
 //! | Layouts | OID, name, LSN, and the lists of columns and key columns |
 //!
 //! Each OID and LSN is XORed with the previous one. A column is its name plus 65,536 times its type's position in
@@ -27,7 +27,7 @@ use crate::observability::{ComparisonVerdict, LastComparison, MarkCause};
 use crate::source::change_events::publication::Operations;
 use crate::source::tables::known::destination::{FormerTopic, StoredDestination};
 use crate::source::tables::known::entry::Mark;
-use crate::source::tables::known::facts::{ColumnFact, ColumnType, EnumFact, Layout, StoredTable};
+use crate::source::tables::known::facts::{ColumnFact, ColumnType, Layout, StoredTable, TypeFact};
 use crate::source::tables::known::options::PublicationOptions;
 use crate::source::tables::known::{KnownTables, MAX_LAYOUTS};
 use crate::source::tables::listing::Destination;
@@ -85,11 +85,11 @@ impl Migrations {
             let flags = u8::from(mark.has_snapshot_begun) + 2 * u8::from(mark.was_snapshot_queued);
             writer.number(if mark.is_progress_deferred { 0 } else { flags });
         }
-        writer.size(state.enums.len());
-        for (oid, labels) in &state.enums {
+        writer.size(state.types.len());
+        for (oid, fact) in &state.types {
             writer.oid(*oid);
-            writer.size(labels.count);
-            writer.number(labels.hash);
+            writer.size(fact.count);
+            writer.number(fact.hash);
         }
         writer.size(state.layouts.len().min(MAX_LAYOUTS));
         for layout in state.layouts.iter().take(MAX_LAYOUTS) {
@@ -139,7 +139,7 @@ impl Migrations {
         for (oid, mark) in marks {
             *state.add_mark(oid) = mark;
         }
-        state.enums = reader.list(Reader::labels)?;
+        state.types = reader.list(Reader::type_fact)?;
         state.layouts = reader.list(Reader::layout)?;
         if let Some(packed) = &self.destinations {
             unpack_destinations(packed, state)?;
@@ -421,13 +421,13 @@ impl Reader {
         Some((oid, mark))
     }
 
-    fn labels(&mut self) -> Option<(u32, EnumFact)> {
+    fn type_fact(&mut self) -> Option<(u32, TypeFact)> {
         let oid = self.oid()?;
-        let labels = EnumFact {
+        let fact = TypeFact {
             count: self.number()?,
             hash: self.number()?,
         };
-        Some((oid, labels))
+        Some((oid, fact))
     }
 
     fn layout(&mut self) -> Option<Layout> {

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::observability::MarkCause;
 use crate::source::tables::known::destination::{FormerTopic, StoredDestination};
-use crate::source::tables::known::facts::{ColumnFact, ColumnType, EnumFact, Layout, StoredTable};
+use crate::source::tables::known::facts::{ColumnFact, ColumnType, Layout, StoredTable, TypeFact};
 use crate::source::tables::listing::Destination;
 
 const OID: u32 = 7;
@@ -40,7 +40,7 @@ fn the_encoding_has_its_released_value() {
     state.entry(OID).definition = Some(table);
     state.raise(OID, MarkCause::KeyChanged, 50);
     state.add_mark(OID).has_snapshot_begun = true;
-    state.enums.insert(6, EnumFact { count: 2, hash: 3 });
+    state.types.insert(6, TypeFact { count: 2, hash: 3 });
     state.layouts.push(Layout {
         oid: OID,
         name: 4,

@@ -1,6 +1,6 @@
 //! Which differences in a table's columns and key leave its records outdated.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::config::{Converter, SourceConnector};
 use crate::observability::MarkCause;
@@ -91,14 +91,16 @@ impl<'d> ListedTable<'d> {
     }
 
     /// Returns the changes since the stored definition `before` that leave the table's records outdated.
-    /// `relabeled` has the OIDs of the enum types with a renamed label.
+    /// `altered_types` has the cause for each type whose values have another text now, by OID.
     pub(super) fn changes_since(
         &self,
         before: &StoredTable,
-        relabeled: &BTreeSet<u32>,
+        altered_types: &BTreeMap<u32, MarkCause>,
     ) -> Vec<Finding> {
-        let is_relabeled =
-            |it: &ColumnState| it.enum_oid.is_some_and(|oid| relabeled.contains(&oid));
+        let altered_type = |column: &ColumnState| {
+            let mut types = column.contained_types.iter();
+            types.find_map(|oid| altered_types.get(oid).copied())
+        };
         let is_rewritten = before.file != self.definition.file;
         let retyped = match &before.history {
             Some(history) => self.definition.stamps.rewritten_since(&history.stamps),
@@ -118,7 +120,7 @@ impl<'d> ListedTable<'d> {
                 Some(MarkCause::ColumnRetyped)
             }
             Some(_) if retyped.contains(&index(state)) => Some(MarkCause::ColumnRetyped),
-            Some(_) => is_relabeled(state).then_some(MarkCause::LabelRenamed),
+            Some(_) => altered_type(state),
         });
         let mut key = self
             .shape
@@ -129,7 +131,7 @@ impl<'d> ListedTable<'d> {
         let is_replaced = |column: &ColumnState| {
             index(column) >= before.columns.len() || retyped.contains(&index(column))
         };
-        if !self.has_key_of(before) || key.any(|it| is_replaced(it) || is_relabeled(it)) {
+        if !self.has_key_of(before) || key.any(|it| is_replaced(it) || altered_type(it).is_some()) {
             findings.push(Finding::of_table(MarkCause::KeyChanged));
         }
         findings

@@ -12,7 +12,7 @@ use crate::source::catalog::TableName;
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::destination::Redirection;
 use crate::source::tables::known::entry::TableEntry;
-use crate::source::tables::known::facts::{EnumFact, Layout, name_hash};
+use crate::source::tables::known::facts::{Layout, TypeFact, name_hash};
 use crate::source::tables::known::key_history::KeyHistory;
 use crate::source::tables::known::published::NameHolder;
 use crate::source::tables::listing::{CapturedTable, CapturedTables, Origin};
@@ -54,8 +54,8 @@ pub(super) fn compare(
     carry_over(before, now);
     now.publication.clone_from(&connector.publication.name);
     let may_lack_operations = follow_options(connector, before, captured, now);
-    for (oid, labels) in &captured.enum_labels {
-        now.enums.insert(*oid, EnumFact::of(labels));
+    for (oid, listed) in &captured.type_members {
+        now.types.insert(*oid, TypeFact::of(&listed.members));
     }
     let baseline = Baseline::new(before, captured, may_lack_operations);
     let mut findings = Findings::default();
@@ -110,22 +110,23 @@ struct Baseline<'k> {
     /// Whether an operation that is now wanted may have been left out since then.
     may_lack_operations: bool,
     holders: BTreeMap<TableName, NameHolder>,
-    /// The OIDs of the enum types in which a label was renamed.
-    relabeled: BTreeSet<u32>,
+    /// By OID, the types whose existing values have another text now, each with the cause to report.
+    altered_types: BTreeMap<u32, MarkCause>,
     /// The layouts that were streamed before the listing began, by the [`name_hash`] of their tables.
     layouts: HashMap<u32, Vec<Layout>>,
 }
 
 impl<'k> Baseline<'k> {
     fn new(before: &'k KnownTables, captured: &CapturedTables, may_lack_operations: bool) -> Self {
-        let mut relabeled = BTreeSet::new();
-        for (oid, labels) in &captured.enum_labels {
-            if before
-                .enums
-                .get(oid)
-                .is_some_and(|it| !it.is_kept_by(labels))
-            {
-                relabeled.insert(*oid);
+        let mut altered_types = BTreeMap::new();
+        for (oid, now) in &captured.type_members {
+            if before.types.get(oid).is_some_and(|it| !it.is_kept_by(now)) {
+                let cause = if now.is_enum {
+                    MarkCause::LabelRenamed
+                } else {
+                    MarkCause::ColumnRetyped
+                };
+                altered_types.insert(*oid, cause);
             }
         }
         let mut layouts: HashMap<u32, Vec<Layout>> = HashMap::new();
@@ -136,7 +137,7 @@ impl<'k> Baseline<'k> {
             before,
             may_lack_operations,
             holders: before.published.holders(),
-            relabeled,
+            altered_types,
             layouts,
         }
     }
@@ -159,7 +160,7 @@ impl<'k> Baseline<'k> {
             .definition(oid)
             .filter(|it| !it.columns.is_empty());
         if let Some(earlier) = earlier {
-            findings.extend(listed.changes_since(earlier, &self.relabeled));
+            findings.extend(listed.changes_since(earlier, &self.altered_types));
         } else if let Some(mark) = self.before.entries.get(&oid).and_then(|it| it.column_mark) {
             findings.extend(listed.changes_since_release(mark));
         }

@@ -7,6 +7,7 @@ use super::destination::StoredDestination;
 use crate::common::hash::fnv1a;
 use crate::config::SourceConnector;
 use crate::postgres::row::Column;
+use crate::source::catalog::TypeMembers;
 use crate::source::row::{Change, Relation};
 
 /// The type OIDs of `bigint`, `smallint` and `integer`.
@@ -84,24 +85,26 @@ pub(crate) fn name_hash(relation: &Relation) -> u32 {
     fnv1a(format!("{}\0{}", relation.schema, relation.table).as_bytes())
 }
 
-/// The number of an enum's labels, and their hash in the order of their creation.
+/// The number and the hash of a type's [`TypeMembers::members`].
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct EnumFact {
+pub(crate) struct TypeFact {
     pub(crate) count: usize,
     pub(crate) hash: u32,
 }
 
-impl EnumFact {
-    pub(crate) fn of(labels: &[String]) -> Self {
+impl TypeFact {
+    pub(crate) fn of(members: &[String]) -> Self {
         Self {
-            count: labels.len(),
-            hash: fnv1a(labels.join("\0").as_bytes()),
+            count: members.len(),
+            hash: fnv1a(members.join("\0").as_bytes()),
         }
     }
 
-    /// Whether `labels` still begins with the enum type's stored labels, so that no label was renamed.
-    pub(crate) fn is_kept_by(self, labels: &[String]) -> bool {
-        labels.get(..self.count).map(Self::of) == Some(self)
+    /// Whether the type's existing values still have the same text. A new label changes none of them, but a new
+    /// attribute adds a field to each.
+    pub(crate) fn is_kept_by(self, now: &TypeMembers) -> bool {
+        (now.is_enum || now.members.len() == self.count)
+            && now.members.get(..self.count).map(Self::of) == Some(self)
     }
 }
 
@@ -204,6 +207,31 @@ mod tests {
     }
 
     #[test]
+    fn only_a_new_label_keeps_the_text_of_an_altered_type() {
+        let members = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        for (is_enum, before, now, is_kept) in [
+            (true, "sad", "sad glad", true),
+            (true, "sad", "blue glad", false),
+            (false, "false true", "false true", true),
+            (false, "", "false", false),
+            (false, "false", "false false", false),
+            (false, "false false", "false true", false),
+            (false, "false false", "false true false", false),
+            // The records from between the two statements have the attribute.
+            (false, "false", "false true", false),
+        ] {
+            let altered = TypeMembers {
+                oid: 1,
+                is_enum,
+                members: members(now),
+                used_by: Vec::new(),
+            };
+            let fact = TypeFact::of(&members(before));
+            assert_eq!(fact.is_kept_by(&altered), is_kept, "{before} to {now}");
+        }
+    }
+
+    #[test]
     fn each_hash_of_a_fact_has_its_released_value() {
         let relation = Relation {
             oid: 1,
@@ -215,7 +243,7 @@ mod tests {
         assert_eq!(short_hash("a"), 0xcd20);
         assert_eq!(name_hash(&relation), 0x10f3_abd2);
         assert_eq!(
-            EnumFact::of(&[relation.schema, relation.table]).hash,
+            TypeFact::of(&[relation.schema, relation.table]).hash,
             0x10f3_abd2
         );
     }

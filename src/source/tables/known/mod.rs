@@ -26,7 +26,7 @@ use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
 use crate::source::catalog::PublicationRows;
 use all_types::AllTypes;
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
-use facts::{EnumFact, StoredTable};
+use facts::{StoredTable, TypeFact};
 use layouts::Layouts;
 use options::PublicationOptions;
 use published::{Parent, PublishedTables};
@@ -68,8 +68,8 @@ pub(crate) struct KnownTables {
     pub(crate) published: PublishedTables,
     /// Whether this state comes from 0.5.0 or earlier, and [`Self::upgrade`] has not added the names yet.
     pub(super) lacks_names: bool,
-    /// The enum types of the columns, by OID.
-    pub(super) enums: BTreeMap<u32, EnumFact>,
+    /// The enums and composite types in the columns, by OID. An offset of 0.9.0 or earlier has only enums.
+    pub(super) types: BTreeMap<u32, TypeFact>,
     /// The column layouts from the stream that wait for the next listing, oldest first.
     pub(super) layouts: Layouts,
     pub(crate) last_comparison: Option<LastComparison>,

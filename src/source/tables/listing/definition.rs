@@ -11,9 +11,9 @@ use super::key_constraint::KeyConstraint;
 use super::stamps::{DataFile, TableStamps};
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
-use crate::source::catalog::{Catalog, Publication, Table, Types, oid_array};
+use crate::source::catalog::{Catalog, Publication, Table, TypeMembers, Types, oid_array};
 use crate::source::resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
-use crate::source::row::{PgType, PgTypeKind, Relation, TableFacts};
+use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::restrictions::Restrictions;
 
 #[derive(Debug)]
@@ -77,8 +77,8 @@ pub(crate) struct ColumnState {
     pub(crate) is_hidden_by_transform: bool,
     /// Records have it, and no setting has its exact name.
     pub(crate) is_unnamed: bool,
-    /// The enum that it has values of, also in an array or under a domain.
-    pub(crate) enum_oid: Option<u32>,
+    /// The OIDs of the enums and composite types that its values are or contain.
+    pub(crate) contained_types: Vec<u32>,
 }
 
 #[derive(Deserialize)]
@@ -99,12 +99,6 @@ struct StoredColumn {
     has_default: bool,
 }
 
-#[derive(Deserialize)]
-struct EnumLabels {
-    oid: u32,
-    labels: Vec<String>,
-}
-
 /// The tables `$1`, with the columns of those that are also in `$2`, and the [`TableStamps::columns`] of those in `$3`.
 const STORAGE: &str = "SELECT to_json(t) FROM (SELECT c.oid::bigint, relfilenode::bigint AS file, \
     reltoastrelid::bigint AS toast, CASE WHEN c.oid = ANY ($3) THEN \
@@ -120,14 +114,11 @@ const STORAGE: &str = "SELECT to_json(t) FROM (SELECT c.oid::bigint, relfilenode
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) a) ELSE '{}' END AS columns \
     FROM pg_class c WHERE c.oid = ANY ($1)) t";
 
-const LABELS: &str = "SELECT to_json(t) FROM (SELECT enumtypid::bigint AS oid, \
-    array_agg(enumlabel ORDER BY e.oid) AS labels FROM pg_enum e WHERE enumtypid = ANY ($1) GROUP BY enumtypid) t";
-
 /// What a [`TableDefinition`] needs from the catalog, besides its table and the publication.
 pub(super) struct DefinitionRows {
     storage: HashMap<u32, Storage>,
     types: Types,
-    enums: Vec<EnumLabels>,
+    members: Vec<TypeMembers>,
 }
 
 impl DefinitionRows {
@@ -138,17 +129,11 @@ impl DefinitionRows {
         let sql = sql.replace("$3", &oid_array(senders.iter().map(|table| table.oid)));
         let storage: Vec<Storage> = catalog.json("look for added columns", &sql).await?;
         let types = catalog.types_of(senders).await?;
-        let enum_oids = types.enum_oids();
-        let enums = if enum_oids.is_empty() {
-            Vec::new()
-        } else {
-            let sql = LABELS.replace("$1", &oid_array(enum_oids));
-            catalog.json("read the labels of enums", &sql).await?
-        };
+        let members = catalog.type_members(senders).await?;
         Ok(Self {
             storage: storage.into_iter().map(|it| (it.oid, it)).collect(),
             types,
-            enums,
+            members,
         })
     }
 
@@ -164,6 +149,7 @@ impl DefinitionRows {
         let hidden_by_transforms = restrictions.hidden_by_transforms();
         let hiding = restrictions.with_hidden_columns();
         let unnamed_columns = restrictions.unnamed_columns();
+        let contained = self.contained_types();
         let mut definitions = Vec::new();
         for sender in senders {
             let name = sender.configured_name(&connector.tables);
@@ -182,7 +168,7 @@ impl DefinitionRows {
             let hidden = hidden_by_transforms.get(&sender.oid);
             let unnamed = unnamed_columns.get(&sender.oid);
             let mut columns = Vec::new();
-            for (column, facts) in sent.iter().zip(&resolved.facts.columns) {
+            for column in &sent {
                 let stored = stored.iter().find(|it| it.name == column.name);
                 columns.push(ColumnState {
                     number: column.number,
@@ -191,7 +177,7 @@ impl DefinitionRows {
                     is_hidden_by_transform: hidden
                         .is_some_and(|it| it.contains(&column.name.as_str())),
                     is_unnamed: unnamed.is_none_or(|names| names.contains(&column.name.as_str())),
-                    enum_oid: enum_of(&facts.pg_type),
+                    contained_types: contained.get(&column.type_oid).cloned().unwrap_or_default(),
                 });
             }
             let parts = sender.published_as(false).into_iter();
@@ -251,20 +237,23 @@ impl DefinitionRows {
         stamps
     }
 
-    /// Returns, by OID, the labels of each enum that the sent columns of the `tables` use, oldest first.
-    pub(super) fn enum_labels(&self, tables: &[TableDefinition]) -> BTreeMap<u32, Vec<String>> {
-        let columns = tables.iter().flat_map(|it| &it.columns);
-        let used = BTreeSet::from_iter(columns.filter_map(|it| it.enum_oid));
-        let enums = self.enums.iter().filter(|it| used.contains(&it.oid));
-        enums.map(|it| (it.oid, it.labels.clone())).collect()
+    /// Returns [`ColumnState::contained_types`] by the OID of a column's type.
+    fn contained_types(&self) -> HashMap<u32, Vec<u32>> {
+        let mut contained: HashMap<u32, Vec<u32>> = HashMap::new();
+        for members in &self.members {
+            for user in &members.used_by {
+                contained.entry(*user).or_default().push(members.oid);
+            }
+        }
+        contained
     }
-}
 
-fn enum_of(pg_type: &PgType) -> Option<u32> {
-    match &pg_type.kind {
-        PgTypeKind::Enum(_) => Some(pg_type.oid),
-        PgTypeKind::Domain(inner, _) | PgTypeKind::Array(inner) => enum_of(inner),
-        _ => None,
+    /// Returns, by OID, each enum and composite type that the sent columns of the `tables` use.
+    pub(super) fn type_members(&self, tables: &[TableDefinition]) -> BTreeMap<u32, TypeMembers> {
+        let columns = tables.iter().flat_map(|it| &it.columns);
+        let used = BTreeSet::from_iter(columns.flat_map(|it| &it.contained_types));
+        let types = self.members.iter().filter(|it| used.contains(&it.oid));
+        types.map(|it| (it.oid, it.clone())).collect()
     }
 }
 

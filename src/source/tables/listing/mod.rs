@@ -24,7 +24,7 @@ use super::restrictions::Restrictions;
 use crate::common::diagnostic::Step;
 use crate::config::TableFilter;
 use crate::source::RuleNames;
-use crate::source::catalog::{Publication, Table, TableName};
+use crate::source::catalog::{Publication, Table, TableName, TypeMembers};
 use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
 pub(crate) use definition::{Destination, RecordShape, ShapeOf};
@@ -108,8 +108,8 @@ pub(crate) struct CapturedTables {
     /// The highest OID of all tables, also of those that are not captured.
     pub(crate) newest_oid: u32,
     pub(crate) restrictions: Restrictions,
-    /// By OID, the labels of their enums, oldest first.
-    pub(crate) enum_labels: BTreeMap<u32, Vec<String>>,
+    /// By OID, the enums and composite types in their columns.
+    pub(crate) type_members: BTreeMap<u32, TypeMembers>,
     pub(crate) attached: AttachedPartitions,
     pub(crate) partitioned: Vec<PartitionedTable>,
     /// The `schema.table` of the selected tables that the publication lacks.

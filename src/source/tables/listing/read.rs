@@ -176,7 +176,7 @@ impl CatalogRows {
             &restrictions,
             senders,
         )?;
-        let enum_labels = self.definitions.enum_labels(&definitions);
+        let type_members = self.definitions.type_members(&definitions);
         let tables = senders.iter().zip(definitions);
         let tables = tables
             .filter_map(|(table, definition)| self.table(connector, routing, table, definition));
@@ -186,7 +186,7 @@ impl CatalogRows {
             published_since: self.published_since(),
             newest_oid: self.newest_oid,
             restrictions,
-            enum_labels,
+            type_members,
             partitioned: self.partitioned,
             attached: self.attached,
             unpublished: self.senders.unpublished,

@@ -17,14 +17,18 @@ impl CapturedTables {
         for (at, column) in definition.relation.columns.iter().enumerate() {
             let state = &definition.columns[at];
             let described = &definition.facts.columns[at];
-            let labels = state.enum_oid.and_then(|oid| self.enum_labels.get(&oid));
+            let types = state.contained_types.iter();
+            let types = types.filter_map(|oid| self.type_members.get(oid));
+            let members = Vec::from_iter(types.flat_map(|it| &it.members));
+            // A command and a connector of neighbouring releases must agree, and 0.9.0 has null here.
+            let members = (!members.is_empty()).then_some(members);
             facts.push(json!([
                 state.number,
                 column.name,
                 column.type_oid,
                 column.type_modifier
             ]));
-            facts.push(json!([described.key, described.default, labels]));
+            facts.push(json!([described.key, described.default, members]));
         }
         if definition.stamps.has_replaced_file() {
             facts.push(json!(definition.stamps.columns));

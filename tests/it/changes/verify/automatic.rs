@@ -26,6 +26,8 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
         create table emptied (id int primary key, note text); insert into emptied values (1, 'a');
         create table harmless (id int primary key, note text); insert into harmless values (1, 'a');
         alter table harmless add n int not null default 1;
+        create type size as (x int); alter table harmless add size size;
+        create type pair as (x int); create table paired (id int primary key, pair pair); insert into paired values (1, '(1)');
         create table hiding (id int primary key, note text, ssn text); insert into hiding values (1, 'a', 'marker');
         create table rekeyed (id int primary key); insert into rekeyed values (1);
         create table parts (id int primary key, note text) partition by list (id);
@@ -46,6 +48,7 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
     site.walpost.stop();
     site.scene.sql(
         "drop table part_1; alter table harmless alter note set not null;
+         alter type size rename attribute x to width; alter type pair add attribute y int;
          alter table rekeyed alter id type bigint using id * 100; alter table hiding add rank int not null default 1",
     );
     for table in ["orders", "emptied", "hiding", "parts"] {
@@ -69,6 +72,7 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
         ("emptied", "r1 c2 r2"),
         ("harmless", "r1"),
         ("hiding", "r1 r1"),
+        ("paired", "r1 r1"),
         ("parts", "r1 r2 r2"),
     ] {
         let records = tail(&site.scene, table).complete().to_vec();
@@ -77,6 +81,9 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
             assert!(!record.value_text().contains("marker"), "{table}");
         }
     }
+    let paired = tail(&site.scene, "paired").complete().to_vec();
+    // The base64 of `(1,)`.
+    assert_eq!(paired[1].json()["after"]["pair"], "KDEsKQ==");
 
     site.result(&["--repair", "--delete-old-keys"], "repaired");
     for table in ["emptied", "parts", "rekeyed"] {
