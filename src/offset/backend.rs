@@ -1,8 +1,7 @@
 //! Reads and writes encoded offsets, in a topic or a file.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use super::codec;
 use super::draft::Draft;
 use super::file::FileStore;
 use super::kafka::KafkaStore;
@@ -34,14 +33,15 @@ impl Backend {
         }
     }
 
-    /// Keeps the ledger of `topics` after a reset. It has the key of the tables record, so that every reader, also
-    /// Debezium and an earlier release, finds no offset.
-    pub(super) async fn keep_topics(&self, topics: &str) -> Result<(), Failure> {
-        let members = codec::encode_kept_topics(topics);
+    /// Stores the record that [outlasts a reset](super::kept). `None` deletes it.
+    pub(super) async fn write_kept(
+        &self,
+        members: Option<Map<String, Value>>,
+    ) -> Result<(), Failure> {
         match self {
             Backend::Kafka(store) => {
-                let value = Value::Object(members).to_string();
-                store.write_kept(value.as_bytes()).await
+                let value = members.map(|members| Value::Object(members).to_string().into_bytes());
+                store.write_kept(value.as_deref()).await
             }
             Backend::File(store) => store.write_kept(members).await,
             Backend::Detached => Ok(()),
@@ -49,7 +49,7 @@ impl Backend {
     }
 
     /// The key of that record among the other offsets of a read.
-    pub(super) fn key_of_kept_topics(&self) -> String {
+    pub(super) fn key_of_kept(&self) -> String {
         match self {
             Backend::Kafka(store) => String::from_utf8_lossy(&store.tables_key).into_owned(),
             Backend::File(store) => store.tables_key.clone(),

@@ -1,6 +1,7 @@
 //! What a new offset keeps of the one that it replaces. No I/O.
 //!
-//! `offsets reset` deletes every member except `topics`, and the unfinished snapshots of earlier names.
+//! `offsets reset` [keeps](super::kept) only `topics` and `hidden_names`, and also deletes the unfinished snapshots of
+//! earlier names. `init --start-over` keeps only `topics`.
 //! `offsets adopt` keeps every member, except for the time and the host in the stamp.
 //!
 //! | Member | A start | `offsets set` | Either, in another cluster or database |
@@ -89,7 +90,8 @@ impl OffsetState {
         let place = |of: &OffsetIdentity| (of.system_id.clone(), of.database.clone());
         let here = self.identity.as_ref().map(place);
         let stored_here = stored.filter(|stored| stored.identity.as_ref().map(place) == here);
-        let hidden_names = HiddenNames::of(&metadata, stored_here.is_some());
+        let hidden_names =
+            HiddenNames::decode(metadata.hidden_names.as_deref(), stored_here.is_some());
         self.hidden_names = CurrentNames::recalled(hidden_names);
         // Every field is named, so that a new one cannot be forgotten.
         let Metadata {

@@ -129,11 +129,17 @@ impl FileStore {
         .await
     }
 
-    /// Stores what outlasts a reset.
-    pub(super) async fn write_kept(&self, members: Map<String, Value>) -> Result<(), Failure> {
+    /// Stores what outlasts a reset. `None` deletes it.
+    pub(super) async fn write_kept(
+        &self,
+        members: Option<Map<String, Value>>,
+    ) -> Result<(), Failure> {
         self.with_lock(move |store| {
             let mut entries = store.read_entries(Phase::Running)?;
-            entries.insert(store.tables_key.clone(), members);
+            match members {
+                Some(members) => entries.insert(store.tables_key.clone(), members),
+                None => entries.remove(&store.tables_key),
+            };
             store.write_entries_atomically(&entries)
         })
         .await

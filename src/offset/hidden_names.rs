@@ -135,10 +135,10 @@ impl HiddenNames {
             || self.tables.values().any(TableNames::hides_anything)
     }
 
-    /// Returns the names in an offset's `metadata`. OIDs count only if the offset `is_of_this_database`.
+    /// Returns the names in an offset's `text`. OIDs count only if the offset `is_of_this_database`.
     /// Unreadable names count as none, for the operator who replaces them; [`OffsetStore::load`] rejects them.
-    pub(super) fn of(metadata: &Metadata, is_of_this_database: bool) -> Self {
-        let Some(text) = &metadata.hidden_names else {
+    pub(super) fn decode(text: Option<&str>, is_of_this_database: bool) -> Self {
+        let Some(text) = text else {
             return Self::default();
         };
         let mut names: Self = serde_json::from_str(text).unwrap_or_default();
@@ -202,9 +202,9 @@ impl CurrentNames {
 }
 
 impl Offset {
-    /// See [`HiddenNames::of`].
+    /// See [`HiddenNames::decode`].
     pub(crate) fn hidden_names(&self, is_of_this_database: bool) -> HiddenNames {
-        HiddenNames::of(&self.metadata, is_of_this_database)
+        HiddenNames::decode(self.metadata.hidden_names.as_deref(), is_of_this_database)
     }
 
     pub(super) fn has_unreadable_hidden_names(&self) -> bool {
@@ -232,10 +232,11 @@ impl OffsetStore {
         }
     }
 
-    /// Stores the loaded offset again with the present names, for a start that is about to fail.
+    /// Stores the loaded offset, or what a reset has kept, again with the present names. That is for a start that is
+    /// about to fail, and has stored no offset.
     pub(crate) async fn store_hidden_names(&self) -> Result<(), Failure> {
-        let Some(loaded) = self.loaded() else {
-            return Ok(());
+        let Some(loaded) = self.loaded_unless_table_wait() else {
+            return self.keep_present_names().await;
         };
         let changes = Metadata {
             hidden_names: self.state.hidden_names.for_offset(),
@@ -264,11 +265,7 @@ mod tests {
     );
 
     fn decode(is_of_this_database: bool) -> HiddenNames {
-        let metadata = Metadata {
-            hidden_names: Some(STORED.into()),
-            ..Metadata::default()
-        };
-        HiddenNames::of(&metadata, is_of_this_database)
+        HiddenNames::decode(Some(STORED), is_of_this_database)
     }
 
     #[test]

@@ -10,8 +10,9 @@
 
 use std::sync::Arc;
 
+use super::kept::KeptRecord;
 use super::{
-    HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership,
+    HiddenNames, HorizonTracker, Mode, Offset, OffsetIdentity, OffsetStore, OtherOffset, Ownership,
     PossibleLosses, Release, SlotFacts, SnapshotState, StoredOffset,
 };
 use crate::common::error::Failure;
@@ -58,8 +59,7 @@ pub(crate) struct LoadedOffsets {
     pub(crate) others: Vec<OtherOffset>,
     /// The checksum of the connector's configured hosts.
     pub(super) host: Option<u32>,
-    /// The ledger of topics that the last reset has kept.
-    kept_topics: Option<Arc<str>>,
+    kept: KeptRecord,
 }
 
 /// The offset from which a connector continues.
@@ -72,8 +72,16 @@ pub(crate) struct Lineage {
     /// The connector has no offset, and a [possible owner](LoadedOffsets::possible_owners) of its slot has not
     /// finished its snapshot.
     pub(crate) follows_unfinished_snapshot: bool,
-    /// The ledger of topics that the last reset has kept.
-    pub(super) kept_topics: Option<Arc<str>>,
+    pub(super) kept: KeptRecord,
+}
+
+impl Lineage {
+    /// The hidden names that the last reset has kept; `None` if there is an offset.
+    pub(crate) fn kept_names(&self) -> Option<HiddenNames> {
+        self.stored
+            .is_none()
+            .then(|| self.kept.hidden_names(Some(&self.here)))
+    }
 }
 
 /// Orders the offsets of a slot from the oldest to the newest.
@@ -93,7 +101,7 @@ impl LoadedOffsets {
             own: None,
             others: Vec::new(),
             host: None,
-            kept_topics: None,
+            kept: KeptRecord::default(),
         }
     }
 
@@ -103,7 +111,7 @@ impl LoadedOffsets {
         Lineage {
             here: self.here.identity.clone(),
             offset: self.own.clone(),
-            kept_topics: self.kept_topics.clone(),
+            kept: self.kept.clone(),
             follows_unfinished_snapshot: stored.is_none()
                 && self
                     .possible_owners()
@@ -214,7 +222,7 @@ impl OffsetStore {
             own: self.loaded.clone(),
             others: self.others.clone(),
             host: self.state.stamp.host,
-            kept_topics: self.kept_topics.clone(),
+            kept: self.kept.clone(),
         }
     }
 
@@ -325,7 +333,7 @@ mod tests {
             own: None,
             others,
             host: Some(1),
-            kept_topics: None,
+            kept: KeptRecord::default(),
         }
     }
 

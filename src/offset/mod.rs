@@ -18,6 +18,7 @@ mod gap;
 mod hidden_names;
 mod horizon;
 mod kafka;
+mod kept;
 mod lineage;
 mod mode;
 mod next_step;
@@ -51,6 +52,7 @@ use draft::Draft;
 pub(crate) use existing_rows::ExistingRowsLoss;
 use file::FileStore;
 pub(crate) use gap::{ForeignPart, Gap, invalidating_setting, with_repair_of_deletes};
+use hidden_names::CurrentNames;
 pub(crate) use hidden_names::{
     ColumnName, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
 };
@@ -62,6 +64,7 @@ pub(crate) use horizon::{
     VerifiedRouting, Witness, XidRanges, XminSample, event_key,
 };
 use kafka::KafkaStore;
+use kept::KeptRecord;
 pub(crate) use lineage::{Lineage, LoadedOffsets, Location};
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use next_step::NextStep;
@@ -130,8 +133,8 @@ pub(crate) struct OffsetStore {
     recovery_offset: OnceLock<Draft>,
     /// The offsets that were loaded for other connector names or values of `topic.prefix`.
     others: Vec<OtherOffset>,
-    /// The text of the ledger of topics that the last reset has kept. It counts only without an offset.
-    kept_topics: Option<Arc<str>>,
+    /// What the last reset has kept. It counts only without an offset.
+    kept: KeptRecord,
     /// See [`OffsetStore::locate`].
     location: Option<Location>,
     backend: Backend,
@@ -181,7 +184,7 @@ impl OffsetStore {
     ) -> Self {
         let mut store = Self::new(connector, Backend::Detached);
         store.loaded.clone_from(&lineage.offset);
-        store.kept_topics.clone_from(&lineage.kept_topics);
+        store.kept.clone_from(&lineage.kept);
         store.continue_from(lineage, ownership);
         store
     }
@@ -195,7 +198,7 @@ impl OffsetStore {
             lacks_tables: false,
             recovery_offset: OnceLock::new(),
             others: Vec::new(),
-            kept_topics: None,
+            kept: KeptRecord::default(),
             location: None,
             backend,
         }
@@ -234,10 +237,12 @@ impl OffsetStore {
         let metadata = stored.and(self.loaded()).map(|it| it.metadata.clone());
         self.state
             .recall(ownership, stored, metadata.unwrap_or_default());
-        if stored.is_none()
-            && let Some(text) = &self.kept_topics
-        {
-            self.state.topics = TopicLedger::after_reset(Arc::clone(text));
+        if stored.is_none() {
+            let names = self.kept.hidden_names(self.state.identity.as_ref());
+            self.state.hidden_names = CurrentNames::recalled(names);
+            if let Some(text) = &self.kept.topics {
+                self.state.topics = TopicLedger::after_reset(Arc::clone(text));
+            }
         }
         self.state.stamp = self.next_stamp();
     }
@@ -401,8 +406,7 @@ impl OffsetStore {
         self.lacks_tables = found.as_ref().is_some_and(|found| found.lacks_tables);
         self.loaded = found.map(|found| Arc::new(codec::decode(found.members)));
         self.follow_renamed_database();
-        self.loaded()
-            .filter(|loaded| !loaded.members.is_only_table_wait())
+        self.loaded_unless_table_wait()
             .map(|loaded| {
                 loaded.stored.clone().map_err(|problem| {
                     Failure::gap(format!(

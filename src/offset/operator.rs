@@ -1,4 +1,4 @@
-//! Shows, replaces, adopts and deletes an offset at an operator's request. [`carry_over`](super::carry_over) says
+//! Shows, replaces and adopts an offset at an operator's request. [`carry_over`](super::carry_over) says
 //! what becomes of each member.
 
 use serde_json::{Map, Value};
@@ -47,20 +47,6 @@ pub(super) fn replacement_steps() -> [Step; 2] {
 }
 
 impl OffsetStore {
-    /// Deletes the offset. `of_all` also deletes offsets under other values of `topic.prefix`. The topics outlast
-    /// this, so the loaded offset's record of how their keys were placed does too.
-    ///
-    /// # Errors
-    /// The offset may still exist.
-    pub(crate) async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
-        self.backend.delete(of_all).await?;
-        let loaded = self.loaded().and_then(|own| own.metadata.topics.as_ref());
-        match loaded.or(self.kept_topics.as_ref()) {
-            Some(topics) => self.backend.keep_topics(topics).await,
-            None => Ok(()),
-        }
-    }
-
     /// As [`OffsetStore::load_to_replace`], but an invalid offset counts as one that has lost both its
     /// position and its tables.
     pub(crate) async fn load_even_if_invalid(&mut self) -> Result<Option<StoredOffset>, Failure> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use super::kept::KeptRecord;
 use super::lineage::StartStamp;
 use super::{Mode, Offset, OffsetIdentity, OffsetStore, OwnTables, WalEvidence, codec};
 use crate::common::error::Failure;
@@ -132,8 +133,10 @@ impl OffsetStore {
         scope: ReadScope,
     ) -> Result<Option<FoundOffset>, Failure> {
         let contents = self.backend.read(scope).await?;
-        let kept = contents.others.get(&self.backend.key_of_kept_topics());
-        self.kept_topics = kept.and_then(|kept| codec::decode_kept_topics(&kept.members));
+        let kept = contents.others.get(&self.backend.key_of_kept());
+        self.kept = kept
+            .map(|kept| KeptRecord::decode(&kept.members))
+            .unwrap_or_default();
         let others = contents.others.into_iter();
         self.others = others
             .filter_map(|(key, offset)| OtherOffset::decode(&key, offset, &self.slot))

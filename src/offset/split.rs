@@ -269,14 +269,14 @@ fn hash(json: &[u8]) -> String {
     faster_hex::hex_string(&Sha256::digest(json))
 }
 
-fn compress(json: &[u8]) -> Result<String, Failure> {
+pub(super) fn compress(json: &[u8]) -> Result<String, Failure> {
     let mut frame = vec![0; zstd_safe::compress_bound(json.len())];
     let length = zstd_safe::compress(frame.as_mut_slice(), json, zstd_safe::CLEVEL_DEFAULT)
         .map_err(|_| Failure::internal("compress the offset's table state"))?;
     Ok(STANDARD.encode(&frame[..length]))
 }
 
-fn decompress(text: &str) -> Option<Vec<u8>> {
+pub(super) fn decompress(text: &str) -> Option<Vec<u8>> {
     let frame = STANDARD.decode(text).ok()?;
     let length = zstd_safe::get_frame_content_size(&frame).ok()?;
     let length = length.filter(|length| *length <= STATE_BYTES_MAX)?;

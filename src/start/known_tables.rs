@@ -16,7 +16,10 @@ pub(crate) fn known_in(facts: &StartupFacts) -> KnownTables {
 pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
     let offset = facts.lineage.offset.as_deref();
     let is_of_this_database = facts.stored_in_this_database().is_some();
-    let names = offset.map(|offset| offset.hidden_names(is_of_this_database));
+    let names = facts
+        .lineage
+        .kept_names()
+        .or_else(|| offset.map(|offset| offset.hidden_names(is_of_this_database)));
     LastListing::new(
         &known_in(facts),
         names.unwrap_or_default(),

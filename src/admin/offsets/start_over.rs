@@ -61,12 +61,15 @@ pub(crate) async fn start_over(
     }
     #[cfg(debug_assertions)]
     crate::common::pause::at("start_over_has_dropped_slot").await;
-    reset_store(worker, source, &mut change.store, false)
-        .await
-        .map_err(|failure| {
-            failure
-                .within("the slot is gone, but the offset may still be stored")
-                .detail("Repeat this command before you start the connector.")
-        })?;
+    let reset = async {
+        reset_store(worker, source, &mut change.store, false).await?;
+        // The present tables have passed the names, and the caller has planned the publication without them.
+        change.store.forget_kept_names().await
+    };
+    reset.await.map_err(|failure| {
+        failure
+            .within("the slot is gone, but the offset may still be stored")
+            .detail("Repeat this command before you start the connector.")
+    })?;
     change.lock.release().await
 }

@@ -13,8 +13,6 @@ pub(crate) mod row_keys;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
 use serde_json::{Map, Value};
 
 pub(super) use self::key::{
@@ -71,15 +69,6 @@ pub(super) fn encode_supplied(supplied: Offset, metadata: Metadata) -> Draft {
         members.shift_remove(names::HORIZON);
     }
     metadata::encode(members, metadata)
-}
-
-/// Encodes the record in which a reset keeps the text of the ledger of `topics`.
-pub(super) fn encode_kept_topics(topics: &str) -> Map<String, Value> {
-    Map::from_iter([(names::TOPICS.to_owned(), Value::from(topics))])
-}
-
-pub(super) fn decode_kept_topics(members: &Map<String, Value>) -> Option<Arc<str>> {
-    members.get(names::TOPICS)?.as_str().map(Arc::from)
 }
 
 /// Whether an offset was stored for an outbox or for change events; `None` if Debezium wrote it.

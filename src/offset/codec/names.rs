@@ -33,6 +33,10 @@ pub(crate) const BACKLOG: &str = "walpost_snapshots_backlog";
 pub(crate) const CURSOR: &str = "walpost_snapshots_cursor";
 pub(crate) const INSERT_AT: &str = "walpost_snapshots_insert_at";
 
+// Only the record that outlasts a reset has these; see `kept`.
+pub(crate) const KEPT_NAMES: &str = "walpost_hidden_names_zstd";
+pub(crate) const KEPT_DATABASE: &str = "walpost_hidden_names_database";
+
 /// The members for the system identifier, timeline, slot and database. Their names record the mode:
 /// 0.3.0 takes an offset of change events for Debezium's, and so does not apply its default router.
 pub(super) fn identity(mode: Mode) -> [&'static str; 4] {

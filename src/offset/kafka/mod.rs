@@ -230,9 +230,9 @@ impl KafkaStore {
         self.produce(&self.key, Some(&values.offset)).await
     }
 
-    /// Stores what outlasts a reset.
-    pub(super) async fn write_kept(&self, value: &[u8]) -> Result<(), Failure> {
-        self.produce(&self.tables_key, Some(value)).await
+    /// Stores what outlasts a reset, or a tombstone for `None`.
+    pub(super) async fn write_kept(&self, value: Option<&[u8]>) -> Result<(), Failure> {
+        self.produce(&self.tables_key, value).await
     }
 
     pub(super) fn last_tables_record(&self) -> Option<PositionRecord> {

@@ -19,6 +19,7 @@ use crate::config::KafkaProperties;
 use crate::kafka::{IfMissing, ReadEnd, StateReader};
 use crate::offset::codec::names::WORK;
 use crate::offset::codec::{self, KeyMatch};
+use crate::offset::kept::KeptRecord;
 use crate::offset::operator::{REPLACEMENT_LOSSES, replacement_steps};
 use crate::offset::others::{FoundOffset, ReadScope, StoreContents};
 use crate::offset::split::{self, Reference, TablesRecord};
@@ -56,7 +57,7 @@ impl Search {
             let tables_key = codec::tables_key(&self.connector, &self.topic_prefix);
             if let Some(value) = seen.value(&tables_key, &reader)
                 && let Ok(members) = serde_json::from_slice::<Map<String, Value>>(value)
-                && codec::decode_kept_topics(&members).is_some()
+                && !KeptRecord::decode(&members).is_empty()
             {
                 let name = String::from_utf8_lossy(&tables_key).into_owned();
                 others.insert(name, FoundOffset::whole(members));

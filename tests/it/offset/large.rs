@@ -358,7 +358,14 @@ fn the_commands_and_the_rest_api_see_one_whole_offset() {
     assert_eq!(deleted.value, None);
     let kept = tables.json();
     let names: Vec<&String> = kept.as_object().unwrap().keys().collect();
-    assert_eq!(names, ["walpost_topics"]);
+    assert_eq!(
+        names,
+        [
+            "walpost_topics",
+            "walpost_hidden_names_zstd",
+            "walpost_hidden_names_database"
+        ]
+    );
     assert_eq!(
         send("GET", "offsets", "").json()["offsets"].to_string(),
         "[]"

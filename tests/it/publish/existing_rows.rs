@@ -226,7 +226,9 @@ fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
         |worker: &Worker, file: &Connector| start(worker, file).allowing_codes(&["name_unmatched"]);
     stop(&mut scene, start(&worker, &file));
     scene.sql("alter table users rename to people");
-    run_files(&["offsets", "reset"], &worker, &[&file]).expect(0);
+    // A reset would keep the hidden names, so the whole offsets topic is lost instead.
+    let empty = format!("{}-empty", worker.get("offset.storage.topic"));
+    let worker = worker.set("offset.storage.topic", &empty);
     let mut walpost = start(&worker, &file);
     paste(&mut walpost, "--repair")
         .expect(2)

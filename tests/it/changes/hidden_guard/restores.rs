@@ -1,4 +1,4 @@
-//! A dump gives every table another OID, so only the names show that a hidden column was renamed.
+//! After the restore of a dump, or a reset of the offset, only the names show that a hidden column was renamed.
 
 use serde_json::json;
 
@@ -51,6 +51,28 @@ fn the_snapshot_of_when_needed_waits_for_a_decision() {
         transcript.contains(STOPS) && transcript.contains(CAUSE),
         "{transcript}"
     );
+    assert_both_rows_lack_the_column(&site);
+    walpost.stop();
+}
+
+#[test]
+fn the_names_outlast_a_reset_of_the_offset() {
+    let mut site = Site::new("reset");
+    let walpost = site.start();
+    site.stop(walpost);
+    site.scene.drop_slot();
+    // The second reset finds only what the first has kept.
+    for _ in 0..2 {
+        site.run(&["offsets", "reset"]).expect(0);
+    }
+    // The rule still matches a column, so only the names show the migration.
+    site.sql("alter table item rename ssn to tax_id; alter table item add ssn text");
+    site.sql("insert into item values (2, 'b', $secret, $secret)");
+    site.run(&["check"]).expect(2).says(&[CAUSE]);
+    let error = site.expect_failed_start(CAUSE);
+
+    site.paste(&setting_in(&error));
+    let mut walpost = site.start();
     assert_both_rows_lack_the_column(&site);
     walpost.stop();
 }
