@@ -116,7 +116,7 @@ fuzz_target!(|bytes: &[u8]| {
         message.extend((text.len() as u32).to_be_bytes());
         message.extend(text.as_bytes());
     }
-    let allowed = LIMITS_PER_EVENT * ((64 << 20) + 32 * payload.len());
+    let allowed = LIMITS_PER_EVENT * ((64 << 20) + 4 * payload.len());
     for router in ROUTERS.lock().expect("no earlier panic").iter_mut() {
         let before = LIVE_BYTES.load(Ordering::Relaxed);
         PEAK_BYTES.store(before, Ordering::Relaxed);

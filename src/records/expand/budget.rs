@@ -2,20 +2,24 @@
 //!
 //! Two things can grow with the square of a document's size. Each object in an array gets a null for every member
 //! that only its peers have, and each struct has its whole path as its name. Both are counted before they are
-//! allocated. Everything else that expansion builds is linear in the document.
+//! allocated. The schema itself is linear in the document, but an object that serves as a map gets a field for each
+//! entry, which takes a hundred times the entry's size. Its fields and structs are therefore counted too.
 
 use super::search::NameSearch;
 use crate::records::json::{self, Node};
 use crate::records::problem::RowProblem;
-use crate::records::schema::{Kind, Schema};
+use crate::records::schema::{Field, Kind, Schema};
 
 /// Room for a million nulls with names of 32 bytes. Avro, which takes one byte for a null, fills a record of
 /// Kafka's default size with that many.
 const BYTES_PER_DOCUMENT: usize = 64 << 20;
 /// Lets a large array keep its optional members, as a small one does.
-const BYTES_PER_DOCUMENT_BYTE: usize = 32;
+const BYTES_PER_DOCUMENT_BYTE: usize = 4;
 /// About the memory of a value. It is fixed, so that every build accepts the same documents.
 const NULL_BYTES: usize = 32;
+/// A converter needs a few times these to write a schema. They leave room for an object with 100,000 members.
+const FIELD_BYTES: usize = 512;
+const STRUCT_BYTES: usize = 1024;
 /// The texts of a schema repeat the name of a struct.
 const NAME_COPIES: usize = 4;
 
@@ -27,8 +31,8 @@ impl From<TooLarge> for RowProblem {
     fn from(_: TooLarge) -> Self {
         RowProblem::new(format!(
             "the JSON cannot be expanded, because its inferred schema would add more than the limit of \
-             {} MiB plus {BYTES_PER_DOCUMENT_BYTE} times the JSON's size, as with an array of objects that \
-             each have other member names; JsonConverter with schemas.enable=false keeps every value",
+             {} MiB plus {BYTES_PER_DOCUMENT_BYTE} times the JSON's size, as with objects whose \
+             member names are data; JsonConverter with schemas.enable=false keeps every value",
             BYTES_PER_DOCUMENT >> 20
         ))
     }
@@ -48,8 +52,10 @@ impl Budget {
         }
     }
 
-    /// Counts the name of one struct.
-    pub(super) fn count_name(&mut self, name: &str) -> Result<(), TooLarge> {
+    /// Counts one struct of a schema, without the structs in its `fields`.
+    pub(super) fn count_struct(&mut self, name: &str, fields: &[Field]) -> Result<(), TooLarge> {
+        self.take(STRUCT_BYTES)?;
+        self.take(fields.len().saturating_mul(FIELD_BYTES))?;
         self.take(json::escaped_len_max(name).saturating_mul(NAME_COPIES))
     }
 
@@ -110,7 +116,7 @@ mod tests {
     #[test]
     fn the_limit_grows_with_the_document() {
         let mut budget = Budget::new(1000);
-        assert_eq!(budget.take((64 << 20) + 32_000), Ok(()));
+        assert_eq!(budget.take((64 << 20) + 4000), Ok(()));
         assert_eq!(budget.take(1), Err(TooLarge));
     }
 }

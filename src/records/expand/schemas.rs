@@ -61,7 +61,7 @@ fn name_member(
                 Some(parent) => format!("{parent}.{member}"),
                 None => member.to_owned(),
             });
-            budget.count_name(path.as_deref().unwrap_or_default())?;
+            budget.count_struct(path.as_deref().unwrap_or_default(), fields)?;
             let prefix = path.as_deref().filter(|path| !path.trim().is_empty());
             for field in fields {
                 name_member(&mut field.schema, prefix, Some(&*field.name), budget)?;

@@ -3,7 +3,7 @@
 use super::forms::{AVRO, JSON, NO_SCHEMAS, Properties, Source, WARN, payload_of};
 use super::*;
 
-const LIMIT: &str = "the limit of 64 MiB plus 32 times";
+const LIMIT: &str = "the limit of 64 MiB plus 4 times";
 
 /// `count` copies of `entry` with commas between them. Each has its number in place of `#`.
 fn repeated(entry: &str, count: usize) -> String {
@@ -66,6 +66,20 @@ fn the_limit_covers_nested_objects_and_long_names() {
         format!("{}1{}", level.repeat(100), "}".repeat(100)),
     ] {
         assert_exceeds_limit(&mut Source::new(&[JSON]), &payload);
+        assert_same(&published(&[JSON, NO_SCHEMAS], &payload), &payload);
+    }
+}
+
+#[test]
+fn the_limit_covers_maps_and_large_sparse_arrays() {
+    let optional_members = object_of(r#""o#":1"#, 40);
+    let items = repeated(r#"{"sku":"an-article-#"}"#, 70_000);
+    for payload in [
+        object_of(r#""k#":1"#, 150_000),
+        object_of(r#""k#":{"v":1}"#, 40_000),
+        format!(r#"{{"l":[{optional_members},{items}]}}"#),
+    ] {
+        assert_exceeds_limit(&mut Source::new(&AVRO), &payload);
         assert_same(&published(&[JSON, NO_SCHEMAS], &payload), &payload);
     }
 }
