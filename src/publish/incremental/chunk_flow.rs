@@ -103,7 +103,7 @@ impl ChunkFlow {
             self.busy_until = Some(now + QUIET_AFTER);
         }
         self.streamed = Some(streamed);
-        // A long list of composite keys exceeds the server's stack.
+        // If a key is an array, a long list of keys exceeds the server's stack.
         if matches!(range, Range::Keys(_)) {
             return self.min_rows;
         }

@@ -246,8 +246,23 @@ impl Plan {
 
     /// An SQL condition for the rows that have one of the `keys`.
     pub(super) fn has_key_in(&self, keys: &[Key]) -> String {
-        let rows = Vec::from_iter(keys.iter().map(|key| self.literals(key)));
-        format!("({}) IN (({}))", self.key_list(""), rows.join("), ("))
+        let rows = Vec::from_iter(keys.iter().map(|key| self.literals(key))).join("), (");
+        let key = self.key_list("");
+        if self.key.len() == 1 {
+            return format!("({key}) IN (({rows}))");
+        }
+        // Postgres would plan and test a list of composite keys as one condition for each. The first row of `VALUES`
+        // has only nulls, which give the literals the types and collations of their columns.
+        let nulls: Vec<String> = self
+            .key
+            .iter()
+            .zip(&self.suffixes)
+            .map(|(name, suffix)| {
+                let column = identifier(name);
+                format!("(SELECT {column} FROM {} LIMIT 0){suffix}", self.all_rows)
+            })
+            .collect();
+        format!("({key}) IN (VALUES ({}), ({rows}))", nulls.join(", "))
     }
 
     /// The key of one of its rows.
@@ -291,22 +306,26 @@ impl Plan {
 
     pub(super) fn select(&self, range: &Range, limit: usize) -> String {
         let key = self.key_list("");
-        let condition = match range {
-            Range::Start => "true".to_owned(),
+        let wanted = &self.wanted_rows;
+        let rows = match range {
+            Range::Start => wanted.clone(),
             Range::Between(after, last) => {
                 format!(
-                    "({key}) > ({}) AND ({key}) <= ({})",
+                    "{wanted} AND ({key}) > ({}) AND ({key}) <= ({})",
                     self.literals(after),
                     self.literals(last)
                 )
             }
-            Range::Keys(keys) => self.has_key_in(keys),
+            // Without the `OFFSET`, Postgres would read the whole index in order to avoid the sort.
+            Range::Keys(keys) => format!(
+                "(SELECT * FROM {wanted} AND {} OFFSET 0) named",
+                self.has_key_in(keys)
+            ),
         };
         let columns = self.relation.columns.iter().map(|it| identifier(&it.name));
         format!(
-            "SELECT {} FROM {} AND {condition} ORDER BY {key} LIMIT {limit}",
-            Vec::from_iter(columns).join(", "),
-            self.wanted_rows
+            "SELECT {} FROM {rows} ORDER BY {key} LIMIT {limit}",
+            Vec::from_iter(columns).join(", ")
         )
     }
 }

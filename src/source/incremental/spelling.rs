@@ -9,7 +9,7 @@ use super::plan::{Plan, missing_usage};
 use super::{Key, Wanted};
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
-use crate::config::syntax::key_list::{KeyColumn, KeyTerms, MAX_REQUEST_KEYS};
+use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
 use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
 use crate::source::slot::replication::first;
 use crate::source::tables::CapturedTable;
@@ -174,18 +174,16 @@ impl KeySpeller {
     pub(crate) async fn count_absent(&mut self, oid: u32, keys: &[Key]) -> Result<u64, Failure> {
         const ATTEMPT: &str = "look up the keys";
         let tree = self.plan.tree.as_ref().ok_or_else(changed)?;
-        let mut absent = 0;
-        // A long list of composite keys exceeds the server's stack.
-        for keys in keys.chunks(MAX_REQUEST_KEYS) {
-            let sql = tree.count_rows(&self.plan, oid, keys).ok_or_else(changed)?;
-            let rows = self
-                .connection
-                .query(ATTEMPT, Doing::Anything, &sql)
-                .await?;
-            let present: u64 = number(ATTEMPT, first(&rows, 0).unwrap_or_default())?;
-            absent += (keys.len() as u64).saturating_sub(present);
+        if keys.is_empty() {
+            return Ok(0);
         }
-        Ok(absent)
+        let sql = tree.count_rows(&self.plan, oid, keys).ok_or_else(changed)?;
+        let rows = self
+            .connection
+            .query(ATTEMPT, Doing::Anything, &sql)
+            .await?;
+        let present: u64 = number(ATTEMPT, first(&rows, 0).unwrap_or_default())?;
+        Ok((keys.len() as u64).saturating_sub(present))
     }
 
     /// The keys, each with whether it has a row; `None` if one is invalid.

@@ -107,6 +107,29 @@ fn the_requests_for_a_long_list_share_a_dry_run_and_a_reading_connection() {
 }
 
 #[test]
+fn composite_keys_are_looked_up_without_a_scan_of_the_table() {
+    const READ: &str =
+        "select seq_tup_read + idx_tup_fetch from pg_stat_user_tables where relname = 'lines'";
+    let mut scene = scene("composite_keys");
+    scene.sql(
+        "create table lines (shop text collate \"C\", id int, primary key (shop, id));
+         insert into lines select 's' || n % 10, n from generate_series(1, 50000) n; analyze lines",
+    );
+    let mut walpost = start(&scene, &every_table(&scene));
+    let keys: String = (1..=10).map(|n| format!("s9,{}\n", n * 10 - 1)).collect();
+    let keys = format!("{keys}s9,49999\ns9,50000\n");
+    snapshot(&scene, &mut walpost, "public.lines", &keys, &[])
+        .expect(0)
+        .says(&["public.lines  completed  11 rows, 1 delete"]);
+    walpost.stop();
+    // The request and the chunk each find the rows. A session reports that when it ends.
+    let read = wait::value("the reads are counted", wait::SOON, || {
+        scene.number(READ).filter(|read| *read >= 22)
+    });
+    assert!(read < 1000, "{read} rows were read");
+}
+
+#[test]
 fn postgres_spells_each_key_and_a_wrong_one_publishes_nothing() {
     const LIVE: &str = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
     let mut scene = scene("spelling");
