@@ -108,8 +108,9 @@ fn the_requests_for_a_long_list_share_a_dry_run_and_a_reading_connection() {
 
 #[test]
 fn composite_keys_are_looked_up_without_a_scan_of_the_table() {
-    const READ: &str =
-        "select seq_tup_read + idx_tup_fetch from pg_stat_user_tables where relname = 'lines'";
+    // An index-only scan fetches no row of the table.
+    const READ: &str = "select seq_tup_read + idx_tup_read from pg_stat_user_tables
+        join pg_stat_user_indexes using (relid, relname) where relname = 'lines'";
     let mut scene = scene("composite_keys");
     scene.sql(
         "create table lines (shop text collate \"C\", id int, primary key (shop, id));
