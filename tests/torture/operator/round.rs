@@ -34,7 +34,7 @@ struct Round<'a> {
     /// The dump or the disk snapshot that a later operation restores.
     backup: Option<PathBuf>,
     oracle: Oracle,
-    has_cleaned_up: bool,
+    has_deleted_delivered_rows: bool,
     /// A restored disk has left the WAL behind the offset, and writes can remove that evidence.
     has_short_wal: bool,
 }
@@ -68,7 +68,7 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
         deployment,
         backup,
         oracle: Oracle::default(),
-        has_cleaned_up: false,
+        has_deleted_delivered_rows: false,
         has_short_wal: false,
     };
     for (index, run) in plan.runs.iter().enumerate() {
@@ -286,6 +286,7 @@ impl Round<'_> {
                 self.deployment.restore_dump(&self.backup.take().unwrap());
             }
             Operation::DropSchema => {
+                self.has_deleted_delivered_rows = true;
                 self.stop_writers();
                 self.deployment.recreate_schema();
             }
@@ -344,7 +345,7 @@ impl Round<'_> {
         {
             self.journal.count("operation: a cleanup in the gap");
             self.oracle.deleted_events.add(id, Trace::Cleanup);
-            self.has_cleaned_up = true;
+            self.has_deleted_delivered_rows = true;
         }
     }
 
@@ -390,9 +391,10 @@ impl Round<'_> {
         for problem in &follower.problems {
             self.oracle.expect_cause(problem);
         }
-        // After a cleanup, `offsets set` accepts the gap before the usual steps of a recovery.
+        // Without the last delivered row, `offsets set` accepts the gap before the usual steps of a recovery.
         assert!(
-            follower.steps_to_resume <= MAX_STEPS_TO_RESUME + usize::from(self.has_cleaned_up),
+            follower.steps_to_resume
+                <= MAX_STEPS_TO_RESUME + usize::from(self.has_deleted_delivered_rows),
             "delivery has resumed only after {} steps",
             follower.steps_to_resume
         );
