@@ -88,7 +88,7 @@ impl OffsetStore {
         }
         self.backend.delete(of_all).await?;
         if had_record || !self.kept.is_empty() {
-            self.store_kept().await?;
+            self.store_kept(&self.kept).await?;
         }
         Ok(())
     }
@@ -96,7 +96,7 @@ impl OffsetStore {
     /// Deletes the names that a reset has kept, so that the next start accepts those that exist.
     pub(crate) async fn forget_kept_names(&mut self) -> Result<(), Failure> {
         if self.kept.hidden_names.take().is_some() {
-            self.store_kept().await?;
+            self.store_kept(&self.kept).await?;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl OffsetStore {
             hidden_names: self.state.hidden_names.for_offset(),
             database: self.state.identity.as_ref().map(database_of),
         };
-        self.backend.write_kept(Some(record.encode()?)).await
+        self.store_kept(&record).await
     }
 
     pub(super) fn loaded_unless_table_wait(&self) -> Option<&Offset> {
@@ -116,11 +116,11 @@ impl OffsetStore {
             .filter(|loaded| !loaded.members.is_only_table_wait())
     }
 
-    async fn store_kept(&self) -> Result<(), Failure> {
-        let members = if self.kept.is_empty() {
+    async fn store_kept(&self, record: &KeptRecord) -> Result<(), Failure> {
+        let members = if record.is_empty() {
             None
         } else {
-            Some(self.kept.encode()?)
+            Some(record.encode()?)
         };
         self.backend.write_kept(members).await
     }
