@@ -246,7 +246,8 @@ impl Plan {
 
     /// An SQL condition for the rows that have one of the `keys`.
     pub(super) fn has_key_in(&self, keys: &[Key]) -> String {
-        let rows = Vec::from_iter(keys.iter().map(|key| self.literals(key))).join("), (");
+        let rows: Vec<String> = keys.iter().map(|key| self.literals(key)).collect();
+        let rows = rows.join("), (");
         let key = self.key_list("");
         if self.key.len() == 1 {
             return format!("({key}) IN (({rows}))");

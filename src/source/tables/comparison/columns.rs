@@ -98,8 +98,10 @@ impl<'d> ListedTable<'d> {
         altered_types: &BTreeMap<u32, MarkCause>,
     ) -> Vec<Finding> {
         let altered_type = |column: &ColumnState| {
-            let mut types = column.contained_types.iter();
-            types.find_map(|oid| altered_types.get(oid).copied())
+            column
+                .contained_types
+                .iter()
+                .find_map(|oid| altered_types.get(oid).copied())
         };
         let is_rewritten = before.file != self.definition.file;
         let retyped = match &before.history {
@@ -131,7 +133,9 @@ impl<'d> ListedTable<'d> {
         let is_replaced = |column: &ColumnState| {
             index(column) >= before.columns.len() || retyped.contains(&index(column))
         };
-        if !self.has_key_of(before) || key.any(|it| is_replaced(it) || altered_type(it).is_some()) {
+        if !self.has_key_of(before)
+            || key.any(|column| is_replaced(column) || altered_type(column).is_some())
+        {
             findings.push(Finding::of_table(MarkCause::KeyChanged));
         }
         findings

@@ -120,7 +120,11 @@ impl<'k> Baseline<'k> {
     fn new(before: &'k KnownTables, captured: &CapturedTables, may_lack_operations: bool) -> Self {
         let mut altered_types = BTreeMap::new();
         for (oid, now) in &captured.type_members {
-            if before.types.get(oid).is_some_and(|it| !it.is_kept_by(now)) {
+            if before
+                .types
+                .get(oid)
+                .is_some_and(|fact| !fact.is_kept_by(now))
+            {
                 let cause = if now.is_enum {
                     MarkCause::LabelRenamed
                 } else {

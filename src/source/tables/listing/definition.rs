@@ -250,10 +250,16 @@ impl DefinitionRows {
 
     /// Returns, by OID, each enum and composite type that the sent columns of the `tables` use.
     pub(super) fn type_members(&self, tables: &[TableDefinition]) -> BTreeMap<u32, TypeMembers> {
-        let columns = tables.iter().flat_map(|it| &it.columns);
-        let used = BTreeSet::from_iter(columns.flat_map(|it| &it.contained_types));
-        let types = self.members.iter().filter(|it| used.contains(&it.oid));
-        types.map(|it| (it.oid, it.clone())).collect()
+        let used: BTreeSet<&u32> = tables
+            .iter()
+            .flat_map(|table| &table.columns)
+            .flat_map(|column| &column.contained_types)
+            .collect();
+        self.members
+            .iter()
+            .filter(|members| used.contains(&members.oid))
+            .map(|members| (members.oid, members.clone()))
+            .collect()
     }
 }
 

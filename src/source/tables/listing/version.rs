@@ -17,9 +17,12 @@ impl CapturedTables {
         for (at, column) in definition.relation.columns.iter().enumerate() {
             let state = &definition.columns[at];
             let described = &definition.facts.columns[at];
-            let types = state.contained_types.iter();
-            let types = types.filter_map(|oid| self.type_members.get(oid));
-            let members = Vec::from_iter(types.flat_map(|it| &it.members));
+            let members: Vec<&String> = state
+                .contained_types
+                .iter()
+                .filter_map(|oid| self.type_members.get(oid))
+                .flat_map(|contained| &contained.members)
+                .collect();
             // A command and a connector of neighbouring releases must agree, and 0.9.0 has null here.
             let members = (!members.is_empty()).then_some(members);
             facts.push(json!([
