@@ -17,7 +17,7 @@ use crate::deadletter::{Action, LetterId, Log};
 use crate::sink::position::TopicPartition;
 
 /// Each window needs a new Kafka client, so it is much larger than a batch.
-const WINDOW_BYTES: usize = 16 << 20;
+const WINDOW_BYTES: usize = 8 << 20;
 /// An allowance for the structures that hold a record and its headers.
 const RECORD_OVERHEAD: usize = 2048;
 

@@ -14,6 +14,7 @@ use super::overtaken::{AppliedEvents, predecessor_times};
 use super::pending::{Letters, PendingLetter};
 use super::{ActorAndTime, BATCH_RECORDS, Found, Selector, SinkLetter, audit};
 use crate::common::error::{Class, Failure};
+use crate::common::foreign::release_free_memory;
 use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Cause};
 use crate::postgres::is_refusal;
@@ -132,6 +133,8 @@ impl Replay<'_> {
             }));
             let (window, later) = rest.split_at(len);
             self.apply_window(window, &mut decoder).await?;
+            // Another thread reads the next window, and would take new pages beside those of this one.
+            release_free_memory();
             rest = later;
         }
         Ok(())
