@@ -39,30 +39,27 @@ impl Backend {
         members: Option<Map<String, Value>>,
     ) -> Result<(), Failure> {
         match self {
-            Backend::Kafka(store) => {
-                let value = members.map(|members| Value::Object(members).to_string().into_bytes());
-                store.write_kept(value.as_deref()).await
-            }
+            Backend::Kafka(store) => store.write_kept(members.map(to_bytes).as_deref()).await,
             Backend::File(store) => store.write_kept(members).await,
             Backend::Detached => Ok(()),
         }
     }
 
-    /// The key of that record among the other offsets of a read.
-    pub(super) fn key_of_kept(&self) -> String {
+    /// Deletes the offset, and stores `kept` as [`Backend::write_kept`] does. `of_all` also deletes a topic's offsets
+    /// under other values of `topic.prefix`.
+    pub(super) async fn delete(
+        &self,
+        of_all: bool,
+        kept: Option<Map<String, Value>>,
+    ) -> Result<(), Failure> {
         match self {
-            Backend::Kafka(store) => String::from_utf8_lossy(&store.tables_key).into_owned(),
-            Backend::File(store) => store.tables_key.clone(),
-            Backend::Detached => String::new(),
-        }
-    }
-
-    /// `of_all` also deletes a topic's offsets under other values of `topic.prefix`.
-    pub(super) async fn delete(&self, of_all: bool) -> Result<(), Failure> {
-        match self {
-            Backend::Kafka(store) => store.delete(of_all).await,
-            Backend::File(store) => store.write(None).await,
+            Backend::Kafka(store) => store.delete(of_all, kept.map(to_bytes).as_deref()).await,
+            Backend::File(store) => store.delete(kept).await,
             Backend::Detached => Ok(()),
         }
     }
+}
+
+fn to_bytes(members: Map<String, Value>) -> Vec<u8> {
+    Value::Object(members).to_string().into_bytes()
 }

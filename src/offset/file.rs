@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::codec;
+use super::kept::KeptRecord;
 use super::others::{FoundOffset, StoreContents};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
@@ -68,7 +69,7 @@ pub(super) fn check_location(path: &Path) -> Result<String, Failure> {
 pub(super) struct FileStore {
     path: PathBuf,
     key: String,
-    pub(super) tables_key: String,
+    tables_key: String,
     /// The size of the file at this store's last write.
     size: Arc<AtomicU64>,
 }
@@ -107,13 +108,14 @@ impl FileStore {
     }
 
     pub(super) async fn read_all(&self) -> Result<StoreContents, Failure> {
-        let entries = self
+        let mut entries = self
             .with_lock(|store| store.read_entries(Phase::Running))
             .await?;
+        let kept = KeptRecord::decode(&entries.remove(&self.tables_key).unwrap_or_default());
         let whole = |(key, members)| (key, FoundOffset::whole(members));
         let mut others: BTreeMap<_, _> = entries.into_iter().map(whole).collect();
         let own = others.remove(&self.key);
-        Ok(StoreContents { own, others })
+        Ok(StoreContents { own, others, kept })
     }
 
     /// Stores the connector's offset; `None` deletes it.
@@ -137,6 +139,20 @@ impl FileStore {
         self.with_lock(move |store| {
             let mut entries = store.read_entries(Phase::Running)?;
             match members {
+                Some(members) => entries.insert(store.tables_key.clone(), members),
+                None => entries.remove(&store.tables_key),
+            };
+            store.write_entries_atomically(&entries)
+        })
+        .await
+    }
+
+    /// Deletes the offset, and stores what outlasts a reset, in one write.
+    pub(super) async fn delete(&self, kept: Option<Map<String, Value>>) -> Result<(), Failure> {
+        self.with_lock(move |store| {
+            let mut entries = store.read_entries(Phase::Running)?;
+            entries.remove(&store.key);
+            match kept {
                 Some(members) => entries.insert(store.tables_key.clone(), members),
                 None => entries.remove(&store.tables_key),
             };
@@ -390,8 +406,11 @@ mod tests {
             assert_eq!(found, Some(members(20)));
         }
         let first = store(&path, "c0");
-        first.write(None).await.unwrap();
-        assert_eq!(first.read().await.unwrap(), None);
+        let kept = Map::from_iter([("walpost_topics".to_owned(), "ledger".into())]);
+        first.delete(Some(kept)).await.unwrap();
+        let contents = first.read_all().await.unwrap();
+        assert!(contents.own.is_none());
+        assert_eq!(contents.kept.topics.as_deref(), Some("ledger"));
         assert!(store(&path, "c1").read().await.unwrap().is_some());
     }
 

@@ -3,13 +3,17 @@
 //!
 //! The record has the key of the tables record, so that every reader, also Debezium and an earlier release, finds no
 //! offset. It counts only while there is none.
+//!
+//! That key must have the names whenever the offset is gone. The record is therefore stored before the offset is
+//! deleted, unless the offset still needs its tables record. A tables record without an offset stands in for it.
 
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
 use super::codec::names::{KEPT_DATABASE, KEPT_NAMES, TOPICS};
-use super::{HiddenNames, Offset, OffsetIdentity, OffsetStore, split};
+use super::split::{self, TablesRecord};
+use super::{HiddenNames, Offset, OffsetIdentity, OffsetStore, codec};
 use crate::common::error::Failure;
 
 #[derive(Debug, Clone, Default)]
@@ -34,8 +38,21 @@ impl KeptRecord {
         }
     }
 
-    /// The names are compressed, because they may have fitted into a record only in that form.
-    fn encode(&self) -> Result<Map<String, Value>, Failure> {
+    /// Decodes a topic's record under the shared key, which may be a tables record.
+    pub(super) fn from_topic(value: &[u8]) -> Self {
+        let members: Map<String, Value> = serde_json::from_slice(value).unwrap_or_default();
+        let kept = Self::decode(&members);
+        match TablesRecord::from_members(members) {
+            Some(tables) => kept.after(&codec::decode(tables.join(Map::new()))),
+            None => kept,
+        }
+    }
+
+    /// `None` if nothing is kept. The names are compressed, because they may have fitted into a record only in that form.
+    fn encode(&self) -> Result<Option<Map<String, Value>>, Failure> {
+        if self.is_empty() {
+            return Ok(None);
+        }
         let mut members = Map::new();
         if let Some(topics) = &self.topics {
             members.insert(TOPICS.to_owned(), Value::from(&**topics));
@@ -47,7 +64,7 @@ impl KeptRecord {
                 members.insert(KEPT_DATABASE.to_owned(), database.as_str().into());
             }
         }
-        Ok(members)
+        Ok(Some(members))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -80,25 +97,26 @@ impl OffsetStore {
     /// `topic.prefix`.
     ///
     /// # Errors
-    /// The offset may still exist.
+    /// The offset may still exist. Nothing is lost, and the call can be repeated.
     pub(crate) async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
-        let had_record = !self.kept.is_empty();
-        if let Some(offset) = self.loaded_unless_table_wait() {
-            self.kept = self.kept.after(offset);
-        }
-        self.backend.delete(of_all).await?;
-        if had_record || !self.kept.is_empty() {
-            self.store_kept(&self.kept).await?;
-        }
-        Ok(())
+        self.kept = self.kept_after_reset();
+        self.backend.delete(of_all, self.kept.encode()?).await
     }
 
-    /// Deletes the names that a reset has kept, so that the next start accepts those that exist.
-    pub(crate) async fn forget_kept_names(&mut self) -> Result<(), Failure> {
-        if self.kept.hidden_names.take().is_some() {
-            self.store_kept(&self.kept).await?;
+    /// As [`OffsetStore::reset`], but also deletes the hidden names, so that the next start accepts those that exist.
+    pub(crate) async fn reset_and_forget_names(&mut self) -> Result<(), Failure> {
+        self.kept = KeptRecord {
+            topics: self.kept_after_reset().topics,
+            ..KeptRecord::default()
+        };
+        self.backend.delete(false, self.kept.encode()?).await
+    }
+
+    fn kept_after_reset(&self) -> KeptRecord {
+        match self.loaded_unless_table_wait() {
+            Some(offset) => self.kept.after(offset),
+            None => self.kept.clone(),
         }
-        Ok(())
     }
 
     /// Replaces the names that a reset has kept with the present ones.
@@ -108,21 +126,12 @@ impl OffsetStore {
             hidden_names: self.state.hidden_names.for_offset(),
             database: self.state.identity.as_ref().map(database_of),
         };
-        self.store_kept(&record).await
+        self.backend.write_kept(record.encode()?).await
     }
 
     pub(super) fn loaded_unless_table_wait(&self) -> Option<&Offset> {
         self.loaded()
             .filter(|loaded| !loaded.members.is_only_table_wait())
-    }
-
-    async fn store_kept(&self, record: &KeptRecord) -> Result<(), Failure> {
-        let members = if record.is_empty() {
-            None
-        } else {
-            Some(record.encode()?)
-        };
-        self.backend.write_kept(members).await
     }
 }
 
@@ -131,7 +140,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::offset::{UNKNOWN_OID, codec};
+    use crate::offset::UNKNOWN_OID;
 
     const NAMES: &str =
         r#"{"rules":9,"tables":{"s.a":{"oid":7,"columns":{"ssn":{"is":"hidden","n":3}}}}}"#;
@@ -154,7 +163,7 @@ mod tests {
     fn the_kept_names_have_their_oids_only_in_their_database() {
         let offset = offset(Some(NAMES));
         let members = KeptRecord::default().after(&offset).encode().unwrap();
-        let kept = KeptRecord::decode(&members);
+        let kept = KeptRecord::decode(&members.unwrap());
         let mut here = offset.metadata.identity.unwrap();
         assert_eq!(
             kept.hidden_names(Some(&here)).encode().as_deref(),

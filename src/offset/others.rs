@@ -43,8 +43,10 @@ impl FoundOffset {
 #[derive(Default)]
 pub(super) struct StoreContents {
     pub(super) own: Option<FoundOffset>,
-    /// The offsets of other connectors or values of `topic.prefix`, and what a reset has kept, by key.
+    /// The offsets of other connectors or values of `topic.prefix`, by key.
     pub(super) others: BTreeMap<String, FoundOffset>,
+    /// What a reset has kept. It is read together with the other offsets.
+    pub(super) kept: KeptRecord,
 }
 
 /// An offset that walpost has stored under another name or `topic.prefix`.
@@ -133,10 +135,7 @@ impl OffsetStore {
         scope: ReadScope,
     ) -> Result<Option<FoundOffset>, Failure> {
         let contents = self.backend.read(scope).await?;
-        let kept = contents.others.get(&self.backend.key_of_kept());
-        self.kept = kept
-            .map(|kept| KeptRecord::decode(&kept.members))
-            .unwrap_or_default();
+        self.kept = contents.kept;
         let others = contents.others.into_iter();
         self.others = others
             .filter_map(|(key, offset)| OtherOffset::decode(&key, offset, &self.slot))

@@ -16,7 +16,7 @@
 //!
 //! | Newest offset record | The stored offset |
 //! |---|---|
-//! | None, a tombstone, or without a hash | As that record says; a tables record is ignored |
+//! | None, a tombstone, or without a hash | As that record says; a tables record only supplies what [outlasts a reset](super::kept) |
 //! | A retained tables record has its hash | Both, joined |
 //! | None has, after compaction and a crash or a frozen process | The newest tables record alone, which is checked against the slot as usual |
 //! | The tables record is missing or damaged | An error; only an operator replaces such an offset |
@@ -68,6 +68,11 @@ impl Reference {
             hash: hash.to_owned(),
             written_ms: written_ms.unwrap_or_default(),
         })
+    }
+
+    /// Whether the offset record with this `value` names a tables record.
+    pub(super) fn is_in(value: &[u8]) -> bool {
+        serde_json::from_slice(value).is_ok_and(|members| Self::of(&members).is_some())
     }
 
     /// Decodes the value of a tables record if it has this hash, and is intact.
@@ -227,7 +232,7 @@ impl TablesRecord {
         Self::from_members(serde_json::from_slice(value).ok()?)
     }
 
-    fn from_members(members: Map<String, Value>) -> Option<Self> {
+    pub(super) fn from_members(members: Map<String, Value>) -> Option<Self> {
         let json = decompress(members.get(COMPRESSED)?.as_str()?)?;
         let hash = hash(&json);
         if members.get(HASH)?.as_str()? != hash {

@@ -202,7 +202,17 @@ async fn reset_store(
     store: &mut OffsetStore,
     all_prefixes: bool,
 ) -> Result<(), Failure> {
-    // They go first, because only the connector's offset shows that they are superseded.
+    delete_superseded(worker, source, store).await?;
+    store.reset(all_prefixes).await
+}
+
+/// Loads `store`, and deletes the unfinished snapshots that its offset has superseded. That precedes a reset, because
+/// only the connector's offset shows that they are superseded.
+async fn delete_superseded(
+    worker: &Worker,
+    source: &SourceConnector,
+    store: &mut OffsetStore,
+) -> Result<(), Failure> {
     for superseded in store.superseded_snapshots().await? {
         delete_other(worker, source, superseded).await?;
         note!(
@@ -210,7 +220,7 @@ async fn reset_store(
             "also deleted the offset of an earlier name, which would have owned the slot again"
         );
     }
-    store.reset(all_prefixes).await
+    Ok(())
 }
 
 async fn delete_other(

@@ -4,7 +4,7 @@
 //! without a snapshot, and the offset still has what a second run must check.
 
 use super::change::OffsetChange;
-use super::reset_store;
+use super::delete_superseded;
 use crate::common::error::{Class, Failure};
 use crate::config::{SourceConnector, Worker};
 use crate::kafka::ReadEnd;
@@ -62,9 +62,9 @@ pub(crate) async fn start_over(
     #[cfg(debug_assertions)]
     crate::common::pause::at("start_over_has_dropped_slot").await;
     let reset = async {
-        reset_store(worker, source, &mut change.store, false).await?;
+        delete_superseded(worker, source, &mut change.store).await?;
         // The present tables have passed the names, and the caller has planned the publication without them.
-        change.store.forget_kept_names().await
+        change.store.reset_and_forget_names().await
     };
     reset.await.map_err(|failure| {
         failure

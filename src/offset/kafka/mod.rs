@@ -14,7 +14,7 @@ use search::Search;
 use super::codec;
 use super::draft::Draft;
 use super::others::{ReadScope, StoreContents};
-use super::split::Splitter;
+use super::split::{Reference, Splitter};
 use super::transaction::OffsetRecords;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
@@ -45,7 +45,7 @@ pub(super) struct KafkaStore {
     connector: String,
     topic_prefix: String,
     key: Vec<u8>,
-    pub(super) tables_key: Vec<u8>,
+    tables_key: Vec<u8>,
     pub(super) splitter: Mutex<Splitter>,
     /// The size of the largest record that can be written, as far as it is known.
     record_limit: usize,
@@ -167,12 +167,13 @@ impl KafkaStore {
         if !StorageKind::exists(&admin, &fallback.topic).await? {
             return Ok(primary);
         }
-        let StoreContents { own, mut others } = self.search(fallback, read).await?;
-        others.extend(primary.others);
-        Ok(StoreContents {
-            own: primary.own.or(own),
-            others,
-        })
+        let mut contents = self.search(fallback, read).await?;
+        contents.own = primary.own.or(contents.own);
+        contents.others.extend(primary.others);
+        if !primary.kept.is_empty() {
+            contents.kept = primary.kept;
+        }
+        Ok(contents)
     }
 
     fn client_id(&self) -> String {
@@ -288,29 +289,66 @@ impl KafkaStore {
         Ok(OffsetRecords { records, tables })
     }
 
-    /// Deletes the offset with tombstones. The fallback comes first; otherwise a crash in between
-    /// could revive its older offset. `all_prefixes` also deletes the connector's offsets under
-    /// other values of `topic.prefix`.
-    pub(super) async fn delete(&self, all_prefixes: bool) -> Result<(), Failure> {
+    /// Deletes the offset with tombstones, and stores what [outlasts a reset](super::kept). `all_prefixes` also
+    /// deletes the connector's offsets under other values of `topic.prefix`.
+    pub(super) async fn delete(
+        &self,
+        all_prefixes: bool,
+        kept: Option<&[u8]>,
+    ) -> Result<(), Failure> {
         *self.splitter.lock() = Splitter::new();
-        if let Some(fallback) = &self.fallback {
-            let admin = Inspector::open(&fallback.properties)?;
-            if StorageKind::exists(&admin, &fallback.topic).await? {
-                self.delete_from(fallback, all_prefixes).await?;
-            }
+        let mut values = self
+            .search(&self.primary, |search| search.values_of_connector())
+            .await?;
+        let needs_tables = values
+            .remove(&self.key)
+            .is_some_and(|value| Reference::is_in(&value));
+        let writes_kept = values.remove(&self.tables_key).is_some() || kept.is_some();
+        if writes_kept && !needs_tables {
+            self.write_kept(kept).await?;
         }
+        // The fallback comes first; otherwise a crash in between could revive its older offset.
+        self.delete_from_fallback(all_prefixes, kept).await?;
         self.write(None).await?;
-        self.delete_from(&self.primary, all_prefixes).await
+        if writes_kept && needs_tables {
+            self.write_kept(kept).await?;
+        }
+        if all_prefixes {
+            let keys = values.into_keys().collect();
+            self.write_tombstones(&self.primary, keys).await?;
+        }
+        Ok(())
     }
 
-    /// Writes a tombstone for each of the connector's keys that has a value in one topic.
-    async fn delete_from(
+    async fn delete_from_fallback(
+        &self,
+        all_prefixes: bool,
+        kept: Option<&[u8]>,
+    ) -> Result<(), Failure> {
+        let Some(fallback) = &self.fallback else {
+            return Ok(());
+        };
+        let admin = Inspector::open(&fallback.properties)?;
+        if !StorageKind::exists(&admin, &fallback.topic).await? {
+            return Ok(());
+        }
+        let mut values = self
+            .search(fallback, |search| search.values_of_connector())
+            .await?;
+        values.retain(|key, _| all_prefixes || *key == self.key || *key == self.tables_key);
+        // The fallback may be the primary topic under other client properties. If it is not, `kept` overrides its record.
+        if kept.is_some() {
+            values.remove(&self.tables_key);
+        }
+        self.write_tombstones(fallback, values.into_keys().collect())
+            .await
+    }
+
+    async fn write_tombstones(
         &self,
         location: &TopicLocation,
-        all_prefixes: bool,
+        mut keys: Vec<Vec<u8>>,
     ) -> Result<(), Failure> {
-        let mut keys = self.search(location, |it| it.keys_of_connector()).await?;
-        keys.retain(|key| all_prefixes || *key == self.key || *key == self.tables_key);
         // Offset records go first, so that a crash leaves none without its tables record.
         keys.sort_by_key(|key| codec::decode_key(key).is_none());
         if keys.is_empty() {

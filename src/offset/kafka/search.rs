@@ -50,35 +50,34 @@ impl Search {
             ReadScope::All => true,
         };
         let mut others = BTreeMap::new();
+        let mut kept = KeptRecord::default();
         if needs_others {
             self.read_rest(&mut reader, &mut seen)?;
             let keys = seen.by_key.keys().filter(|other| **other != key);
             others.extend(keys.filter_map(|other| other_offset(other, &seen, &reader)));
             let tables_key = codec::tables_key(&self.connector, &self.topic_prefix);
-            if let Some(value) = seen.value(&tables_key, &reader)
-                && let Ok(members) = serde_json::from_slice::<Map<String, Value>>(value)
-                && !KeptRecord::decode(&members).is_empty()
-            {
-                let name = String::from_utf8_lossy(&tables_key).into_owned();
-                others.insert(name, FoundOffset::whole(members));
+            if let Some(value) = seen.value(&tables_key, &reader) {
+                kept = KeptRecord::from_topic(value);
             }
         }
         let own = match seen.value(&key, &reader) {
             Some(value) => Some(self.complete(self.parse(value)?, &seen, &reader)?),
             None => None,
         };
-        Ok(StoreContents { own, others })
+        Ok(StoreContents { own, others, kept })
     }
 
-    /// The keys with a value that have the connector's name, under any `topic.prefix`.
-    pub(super) fn keys_of_connector(&self) -> Result<Vec<Vec<u8>>, Failure> {
+    /// The newest values of the keys that have the connector's name, under any `topic.prefix`.
+    pub(super) fn values_of_connector(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Failure> {
         let mut reader = self.open(self.end)?;
         let mut seen = NewestRecords::default();
         self.read_rest(&mut reader, &mut seen)?;
-        let is_wanted = |key: &&Vec<u8>| {
-            self.match_key(key) != KeyMatch::Other && seen.value(key, &reader).is_some()
-        };
-        Ok(seen.by_key.keys().filter(is_wanted).cloned().collect())
+        Ok(seen
+            .by_key
+            .keys()
+            .filter(|key| self.match_key(key) != KeyMatch::Other)
+            .filter_map(|key| Some((key.clone(), seen.value(key, &reader)?.to_vec())))
+            .collect())
     }
 
     fn open(&self, end: ReadEnd) -> Result<StateReader, Failure> {

@@ -66,7 +66,7 @@ async fn the_newest_value_of_the_connectors_own_key_is_read() {
         other.write(Some(members(lsn + 100).into())).await.unwrap();
     }
     assert_eq!(read(&ours).await, Some(members(5)));
-    ours.delete(false).await.unwrap();
+    ours.delete(false, None).await.unwrap();
     assert_eq!(read(&ours).await, None);
     assert_eq!(read(&other).await, Some(members(105)));
 }
@@ -83,10 +83,10 @@ async fn positions_of_former_prefixes_can_be_forgotten_too() {
     for store in [&former, &now, &other] {
         store.write(Some(members(1).into())).await.unwrap();
     }
-    now.delete(false).await.unwrap();
+    now.delete(false, None).await.unwrap();
     assert_eq!(read(&now).await, None);
     assert_eq!(read(&former).await, Some(members(1)));
-    now.delete(true).await.unwrap();
+    now.delete(true, None).await.unwrap();
     assert_eq!(read(&former).await, None);
     assert_eq!(read(&other).await, Some(members(1)));
 }
@@ -121,8 +121,28 @@ async fn the_own_topic_comes_before_the_workers() {
     own.write(Some(members(2).into())).await.unwrap();
     assert_eq!(read(&own).await, Some(members(2)));
     assert_eq!(read(&global).await, Some(members(1)));
-    own.delete(false).await.unwrap();
+    own.delete(false, None).await.unwrap();
     assert_eq!(read(&own).await, None, "the old one came back");
+}
+
+#[tokio::test]
+async fn what_a_reset_keeps_outlasts_the_deletion_from_the_fallback() {
+    for fallback in ["global", "own"] {
+        let mock = mock(&["own", "global"]);
+        let earlier = KafkaStore::new(place(&mock, fallback), None, "c", "p");
+        let mut offset = large(1, "t");
+        offset.insert("walpost_topics".to_owned(), "old".into());
+        earlier.write(Some(offset.into())).await.unwrap();
+        let store = KafkaStore::new(place(&mock, "own"), Some(place(&mock, fallback)), "c", "p");
+        let kept: &[u8] = br#"{"walpost_topics":"new"}"#;
+        // The second reset finds no offset, and so stores the record first.
+        for _ in 0..2 {
+            store.delete(true, Some(kept)).await.unwrap();
+            let contents = store.read(ReadScope::Start).await.unwrap();
+            assert!(contents.own.is_none());
+            assert_eq!(contents.kept.topics.as_deref(), Some("new"));
+        }
+    }
 }
 
 #[tokio::test]
@@ -174,8 +194,8 @@ async fn a_tables_record_alone_is_no_offset_and_is_deleted_with_its_prefix() {
     let others = Vec::from_iter(found.others.into_values().map(|it| it.members));
     assert_eq!(others, [large(1, "t")]);
     for (all_prefixes, left) in [(false, 2), (true, 0)] {
-        store.delete(all_prefixes).await.unwrap();
-        let keys = store.search(&store.primary, |it| it.keys_of_connector());
+        store.delete(all_prefixes, None).await.unwrap();
+        let keys = store.search(&store.primary, |it| it.values_of_connector());
         assert_eq!(keys.await.unwrap().len(), left);
     }
 }
@@ -212,7 +232,7 @@ async fn an_offset_in_a_former_partition_counts_until_the_present_one_has_a_reco
         store.write(Some(wait.clone().into())).await.unwrap();
         let own = store.read(ReadScope::Start).await.unwrap().own;
         assert_eq!(own.unwrap().members, expected);
-        store.delete(false).await.unwrap();
+        store.delete(false, None).await.unwrap();
         assert!(store.read(ReadScope::All).await.unwrap().own.is_none());
     }
 }
