@@ -273,7 +273,7 @@ fn in_wanted_form<'t>(
     };
     let node = preparation.apply(node);
     let budget = Budget::new(text.len());
-    let (shallow, defect) = shallow_form(inference, path, last, node, budget, &mut loss)
+    let (mut shallow, defect) = shallow_form(inference, path, last, node, budget, &mut loss)
         .inspect_err(|_| forms.is_incomplete = true)?;
     let is_altered = match &shallow {
         Expansion::Expanded(..) => loss.matters(inference, target),
@@ -285,6 +285,11 @@ fn in_wanted_form<'t>(
     forms.defect = forms.defect.max(defect);
     forms.is_incomplete |=
         is_altered || preparation.has_renamed || !matches!(shallow, Expansion::Expanded(..));
+    // The deep form nearly always replaces this one, so it gets its memory. Otherwise this one is built again.
+    let drops_shallow = forms.wanted == Form::Deep && defect == Some(Defect::RequiredObject);
+    if drops_shallow {
+        shallow = Expansion::Unchanged;
+    }
     if forms.wanted == Form::Deep
         && defect.is_some()
         && let Some((node, mut loss)) = parse(text)
@@ -301,6 +306,11 @@ fn in_wanted_form<'t>(
             *altered |= loss.matters(inference, target);
             return Ok(Expansion::Expanded(schema, value));
         }
+    }
+    if drops_shallow && let Some((node, mut loss)) = parse(text) {
+        let node = preparation.apply(node);
+        let budget = Budget::new(text.len());
+        (shallow, _) = shallow_form(inference, path, last, node, budget, &mut loss)?;
     }
     *altered |= is_altered;
     Ok(shallow)

@@ -333,6 +333,20 @@ fn the_other_form_replaces_one_that_avro_or_the_registry_rejects() {
 }
 
 #[test]
+fn merged_objects_keep_the_shallow_form_if_there_is_no_deep_one() {
+    let nulls = "transforms.outbox.table.json.payload.null.behavior";
+    let mut source = Source::new(&[JSON, (nulls, "optional_bytes")]);
+    // Only the deep form needs a field for the member without a name.
+    let payload = r#"{"l":[{"a":1},{"b":2}],"m":[[{"a":1}],[{"a":2,"":null}]]}"#;
+    let shallow = source.value_in(Some(Form::Shallow), payload).unwrap();
+    assert_eq!(
+        payload_of(&shallow),
+        r#"{"l":[{"a":1,"b":null},{"a":null,"b":2}],"m":[[{"a":1}],[{"a":2}]]}"#
+    );
+    assert_eq!(source.value_in(Some(Form::Deep), payload), Ok(shallow));
+}
+
+#[test]
 fn a_deep_form_that_is_too_large_is_not_used() {
     let limit = ("producer.override.max.request.size", "2000");
     let large = OPTIONS.replace("red", &"r".repeat(2000));

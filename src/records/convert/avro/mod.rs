@@ -294,6 +294,8 @@ impl AvroWriters {
             }
             pending.parts.pop_front();
         }
+        // The caller may keep `pending` while the record waits for Kafka.
+        pending.fallback = None;
         let is_altered = std::mem::take(&mut pending.is_altered);
         self.count_altered(&record.topic, is_altered);
         Ok(None)
