@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::cursor::Malformed;
 use super::protocol::{MESSAGE_HEADER, split_message};
 use super::read_delay::{ReadDelay, ReadHints};
+use crate::common::foreign::release_free_memory;
 
 /// Bytes taken by one wake-up at most, and what the buffer shrinks back to.
 const USUAL: usize = 1 << 20;
@@ -179,6 +180,10 @@ impl ReadBuffer {
             let mut bytes = vec![0; size];
             bytes[..self.end].copy_from_slice(&self.bytes[..self.end]);
             self.bytes = bytes;
+            if is_looking_far {
+                // The outgrown buffer would stay resident while the transaction's records are produced.
+                release_free_memory();
+            }
         }
         Ok(wanted)
     }
