@@ -14,6 +14,8 @@ use crate::support::command::{PAYLOAD_MARKER, no_secret};
 use crate::support::kafka::{Kafka, Options};
 use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, ports, postgres, wait};
 
+pub(super) const GROUP: &str = "consumer.override.group.id";
+
 const BROWSER: &[(&str, &str)] = &[("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")];
 
 fn address(walpost: &mut Walpost) -> String {
@@ -247,6 +249,8 @@ pub(super) fn fleet(scene: &mut Scene) -> [Connector; 5] {
     let view = Connector::new(
         "order-view",
         &[
+            // The broker is shared, and a killed member of another test would delay the assignment by 45 s.
+            (GROUP, &format!("connect-order-view-{}", scene.name)),
             ("topics", &scene.topic("order")),
             ("connection.url", &url),
             ("connection.username", postgres::USER),

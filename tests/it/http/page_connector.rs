@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::json;
 
-use super::page::{expect_sound, fleet, inspect, press};
+use super::page::{GROUP, expect_sound, fleet, inspect, press};
 use crate::support::advice::paste;
 use crate::support::consumer::numbers;
 use crate::support::kafka::{Kafka, Options};
@@ -145,11 +145,8 @@ fn each_kind_of_connector_has_a_page_that_finds_events_behind_a_path_prefix() {
     inspect(&browser, "runbook");
 
     browser.open(&format!("{root}page/connectors/order-view"));
-    expect_text(
-        &browser,
-        "#setup",
-        &[&scene.name, &topic, "connect-order-view"],
-    );
+    let group = format!("connect-order-view-{}", scene.name);
+    expect_text(&browser, "#setup", &[&scene.name, &topic, &group]);
     search(&browser, &event_id(1));
     browser.wait_text("#found", "applied", SOON);
     inspect(&browser, "sink");
@@ -299,6 +296,7 @@ fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
     let tolerant = view
         .clone()
         .named("tolerant")
+        .set(GROUP, &format!("{}-tolerant", scene.name))
         .set(
             "apply.statement",
             "insert into copy (event_id) values (:id)",
@@ -310,6 +308,7 @@ fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
     let other = view
         .clone()
         .named("other")
+        .set(GROUP, &format!("{}-other", scene.name))
         .without("topics")
         .set("topics.regex", &other_topic);
     for topic in [&other_topic, &scene.topic("order")] {
@@ -405,7 +404,10 @@ fn a_search_runs_alone_ends_in_time_and_leaves_no_query_behind() {
     let [orders, _, _, view, check] = fleet(&mut scene);
     scene.sql("delete from outbox");
     let unreachable = view.clone().set("connection.password", "wrong");
-    let lonely = view.named("lonely").set("topics", "elsewhere");
+    let lonely = view
+        .named("lonely")
+        .set(GROUP, &format!("{}-lonely", scene.name))
+        .set("topics", "elsewhere");
     let connectors = [&orders, &unreachable, &lonely, &check];
     let mut walpost =
         Walpost::start(&scene.worker(), &connectors).allowing("check connection.username");

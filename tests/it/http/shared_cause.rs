@@ -41,6 +41,7 @@ fn start_three(scene: &mut Scene) -> Walpost {
     let view = Connector::new(
         "view",
         &[
+            ("consumer.override.group.id", &format!("{name}-view")),
             ("topics", &scene.topic("order")),
             ("connection.url", &url),
             ("connection.username", postgres::USER),
