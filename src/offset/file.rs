@@ -120,15 +120,7 @@ impl FileStore {
 
     /// Stores the connector's offset; `None` deletes it.
     pub(super) async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
-        self.with_lock(move |store| {
-            let mut entries = store.read_entries(Phase::Running)?;
-            match members {
-                Some(members) => entries.insert(store.key.clone(), members),
-                None => entries.remove(&store.key),
-            };
-            store.write_entries_atomically(&entries)
-        })
-        .await
+        self.update(vec![(self.key.clone(), members)]).await
     }
 
     /// Stores what outlasts a reset. `None` deletes it.
@@ -136,26 +128,28 @@ impl FileStore {
         &self,
         members: Option<Map<String, Value>>,
     ) -> Result<(), Failure> {
-        self.with_lock(move |store| {
-            let mut entries = store.read_entries(Phase::Running)?;
-            match members {
-                Some(members) => entries.insert(store.tables_key.clone(), members),
-                None => entries.remove(&store.tables_key),
-            };
-            store.write_entries_atomically(&entries)
-        })
-        .await
+        self.update(vec![(self.tables_key.clone(), members)]).await
     }
 
     /// Deletes the offset, and stores what outlasts a reset, in one write.
     pub(super) async fn delete(&self, kept: Option<Map<String, Value>>) -> Result<(), Failure> {
+        let changes = vec![(self.key.clone(), None), (self.tables_key.clone(), kept)];
+        self.update(changes).await
+    }
+
+    /// Replaces the entries of these keys in one write. `None` deletes an entry.
+    async fn update(
+        &self,
+        changes: Vec<(String, Option<Map<String, Value>>)>,
+    ) -> Result<(), Failure> {
         self.with_lock(move |store| {
             let mut entries = store.read_entries(Phase::Running)?;
-            entries.remove(&store.key);
-            match kept {
-                Some(members) => entries.insert(store.tables_key.clone(), members),
-                None => entries.remove(&store.tables_key),
-            };
+            for (key, members) in changes {
+                match members {
+                    Some(members) => entries.insert(key, members),
+                    None => entries.remove(&key),
+                };
+            }
             store.write_entries_atomically(&entries)
         })
         .await
