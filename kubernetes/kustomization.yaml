@@ -1,7 +1,7 @@
 # walpost without Helm: `kubectl apply -k kubernetes`, better from an overlay of your own, such as
 #
 #   resources: [../kubernetes]
-#   images: [{ name: localhost/walpost, newName: registry.example.com/walpost, newTag: 0.10.0 }]
+#   images: [{ name: localhost/walpost, newName: registry.example.com/walpost, newTag: 0.11.0 }]
 #   configMapGenerator:
 #     - { name: walpost, behavior: merge, files: [shop.json, worker.properties] }
 #

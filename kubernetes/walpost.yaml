@@ -6,7 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   selector:
     matchLabels:
@@ -24,7 +24,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 data:
   worker.properties: |
     bootstrap.servers=kafka:9092
@@ -49,7 +49,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   selector:
     app.kubernetes.io/name: walpost
@@ -66,7 +66,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   replicas: 2
   selector:
@@ -122,7 +122,7 @@ spec:
             - -w
             - /etc/walpost/worker.properties
             - /etc/walpost/shop.json
-          image: localhost/walpost:0.10.0
+          image: localhost/walpost:0.11.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

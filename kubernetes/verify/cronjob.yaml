@@ -21,7 +21,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: verify
-              image: localhost/walpost:0.10.0 # the Deployment's image
+              image: localhost/walpost:0.11.0 # the Deployment's image
               args: [verify, -w, /etc/walpost/worker.properties, /etc/walpost/shop.json]
               env:
                 - name: REST_PASSWORD
