@@ -121,9 +121,9 @@ fn inbox_and_reports(scene: &mut Scene, release: &Path) {
         let checked = run_files(&["check"], &scene.worker(), &[&sink]);
         checked.stdout.matches(": changed default: ").count()
     };
-    // One release is enough, because none of them stores the hash of the statement.
-    let is_newest = release.join(surface::FILE).exists();
-    if is_newest {
+    // One release is enough of those that do not store the hash of the statement.
+    let lacks_statement = release.ends_with("bc0ea161");
+    if lacks_statement {
         assert_eq!(changed_defaults(scene), 1, "only that of JSON's null");
     }
     let reports = "select count(*) from reconcile_report";
@@ -131,7 +131,7 @@ fn inbox_and_reports(scene: &mut Scene, release: &Path) {
     let mut walpost = Walpost::start(&scene.worker(), &[&sink, &scenario::reconciler(scene)])
         .allowing(UNVERSIONED);
     expect_effects(scene, 5);
-    if is_newest {
+    if lacks_statement {
         assert_eq!(changed_defaults(scene), 0);
     }
     if scenario::has_checkpoints(release) {
