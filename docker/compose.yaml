@@ -106,6 +106,8 @@ services:
       # For the web UI's search and buttons. There is no authentication, so keep the port on loopback.
       CONNECT_REST_WRITE: all
       WALPOST_DB_PASSWORD: walpost
+      # A large transaction is spilled to a temporary file, and only the image's volume is writable.
+      TMPDIR: /var/lib/walpost
     volumes:
       - ./connector.json:/etc/walpost/connector.json:ro
     ports:

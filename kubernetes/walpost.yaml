@@ -92,7 +92,7 @@ spec:
         runAsNonRoot: true
         seccompProfile: { type: RuntimeDefault }
       volumes:
-        # For the temporary files of `walpost verify`.
+        # For the temporary files of large transactions and of `walpost verify`, so it must not be in memory.
         - { name: tmp, emptyDir: {} }
         - name: config
           configMap: { name: walpost }

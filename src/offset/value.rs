@@ -182,6 +182,9 @@ pub(crate) struct Partial {
     /// How many events at `lsn` are delivered; `None` means one. Events can share an LSN, because
     /// COPY writes many rows in one WAL record.
     pub(crate) events: Option<u64>,
+    /// The transaction updates its own outbox rows, and the delivered rows have all those updates. Debezium and
+    /// 0.10.0 can deliver a row before they have read its updates.
+    pub(crate) is_merged: bool,
 }
 
 /// The snapshot state recorded in an offset.

@@ -235,6 +235,7 @@ mod tests {
                     xid: Some(7),
                     lsn: lsn(64),
                     events: None,
+                    is_merged: false,
                 });
             },
         ];

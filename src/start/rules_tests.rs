@@ -497,6 +497,7 @@ fn a_transaction_delivered_in_part_is_known_at_its_own_position_only() {
             xid: Some(7),
             lsn: lsn(0x520),
             events: None,
+            is_merged: false,
         }),
         ..stored(0x500)
     };

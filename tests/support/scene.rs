@@ -177,6 +177,14 @@ impl Scene {
         self.client = self.postgres.connect(database);
     }
 
+    /// Creates the connector's publication without updates.
+    pub(crate) fn publish_only_inserts(&mut self) {
+        self.sql(&format!(
+            "create publication {} for table outbox with (publish = 'insert')",
+            self.name
+        ));
+    }
+
     /// Inserts one event with the payload `{"n": n}`.
     pub(crate) fn event(&mut self, key: &str, n: i64) {
         self.events("order", key, n, n);

@@ -76,7 +76,7 @@ tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 volumes:
-  # For the temporary files of `walpost verify`.
+  # For the temporary files of large transactions and of `walpost verify`, so it must not be in memory.
   - { name: tmp, emptyDir: {} }
   - name: config
     configMap: { name: {{ include "walpost.fullname" . }} }

@@ -174,6 +174,8 @@ log_codes! {
     SlotLacksFailover = "slot_lacks_failover", "failover.md#postgres-17-and-later";
     /// A temporary slot spills a large transaction to the server's disk.
     SlotSpills = "slot_spills", "preview-and-shadow.md#impact";
+    /// A large transaction cannot be spilled to a temporary file, because its directory is full or not writable.
+    TransactionSpillFailed = "transaction_spill_failed", "outbox-reference.md#large-transactions";
     /// A standby for change events runs without exactly-once delivery.
     StandbyUnfenced = "standby_unfenced", "known-limits.md#change-events-after-a-takeover";
     /// The server lacks WAL before the stored offset, after a restore or a failover.

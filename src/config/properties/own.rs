@@ -135,7 +135,8 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Number(1, i64::MAX),
             "16777216",
             "How many bytes of a transaction's changes are held in memory, from its first outbox row, to merge \
-             its updates into its inserts. Beyond that, an update of one of its own rows stops the connector.",
+             its updates into its inserts. The rest is [spilled](outbox-reference.md#large-transactions) to a \
+             temporary file.",
         ),
         works(
             "offset.gap.strategy",

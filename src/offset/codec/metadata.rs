@@ -181,6 +181,8 @@ fn decode_poison_position(text: &str) -> Option<Partial> {
         xid: Some(parts.next()?.parse().ok()?),
         lsn: parts.next()?.parse().ok()?,
         events: Some(parts.next()?.parse().ok()?),
+        // Only the event after this position is checked, so no row before it may be repeated.
+        is_merged: true,
     })
 }
 

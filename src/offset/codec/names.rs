@@ -3,6 +3,7 @@
 use crate::offset::Mode;
 
 // In the order in which they are written. The identity follows `WAL`.
+pub(super) const MERGED: &str = "walpost_merged";
 pub(super) const WAL: &str = "walpost_wal";
 pub(super) const PUBLICATION: &str = "walpost_publication";
 pub(super) const PREVIOUS_PUBLICATION: &str = "walpost_previous_publication";

@@ -19,6 +19,7 @@ pub(super) fn encode(at: ResumePoint, partial: Option<Partial>) -> Map<String, V
         None => (at.lsn(), "COMMIT", commit.map(|commit| commit.xid)),
     };
     let events = partial.and_then(|partial| partial.events);
+    let is_merged = partial.is_some_and(|partial| partial.is_merged);
     let members = [
         ("lsn_proc", Some(json!(lsn.as_u64()))),
         ("messageType", Some(json!(message))),
@@ -27,6 +28,7 @@ pub(super) fn encode(at: ResumePoint, partial: Option<Partial>) -> Map<String, V
         ("lsn_events_processed", events.map(|events| json!(events))),
         ("txId", xid.map(|xid| json!(xid))),
         ("ts_usec", commit.map(|commit| json!(commit.time_us))),
+        (names::MERGED, is_merged.then_some(Value::Bool(true))),
     ];
     let known = |(name, value): (&str, Option<Value>)| Some((name.to_owned(), value?));
     members.into_iter().filter_map(known).collect()
@@ -92,6 +94,7 @@ impl StoredOffset {
             xid,
             lsn: processed,
             events,
+            is_merged: members.get(names::MERGED) == Some(&Value::Bool(true)),
         });
         let position = match snapshot {
             SnapshotState::LastRecord => processed,
@@ -126,9 +129,9 @@ pub(super) fn whole_rows(partial: Partial, members: &Map<String, Value>) -> Opti
     }
     // WAL records are aligned, so no change has this LSN.
     Some(Partial {
-        xid: partial.xid,
         lsn: Lsn::new(partial.lsn.as_u64() - 1)?,
         events: None,
+        ..partial
     })
 }
 

@@ -66,6 +66,7 @@ fn a_stop_is_read_back_and_changes_nothing_else() {
         xid: Some(7),
         lsn: lsn(0x1_0000_0520),
         events: Some(3),
+        is_merged: true,
     };
     let before = decode(encode(at, None, Metadata::default()).into_members());
     assert_eq!(before.metadata.stopped_behind, None);
@@ -105,7 +106,8 @@ fn a_position_inside_a_transaction_keeps_what_was_delivered() {
         Some(Partial {
             xid: Some(727),
             lsn: lsn(22_275_736),
-            events: None
+            events: None,
+            is_merged: false,
         })
     );
     assert_eq!(offset.identity, None);
@@ -117,6 +119,24 @@ fn a_position_inside_a_transaction_keeps_what_was_delivered() {
     let offset = read(r#"{"lsn_proc":50,"messageType":"INSERT","lsn":50,"txId":7,"ts_usec":1}"#);
     assert_eq!(position(&offset), 50);
     assert_eq!(offset.partial.unwrap().lsn, lsn(50));
+}
+
+#[test]
+fn a_position_inside_a_transaction_records_that_its_rows_have_their_updates() {
+    let partial = Partial {
+        xid: Some(7),
+        lsn: lsn(50),
+        events: None,
+        is_merged: true,
+    };
+    let at = ResumePoint::restored(lsn(40), None);
+    let members = encode(at, Some(partial), Metadata::default()).into_members();
+    let text = Value::Object(members).to_string();
+    assert_eq!(
+        text,
+        r#"{"lsn_proc":50,"messageType":"INSERT","lsn_commit":40,"lsn":50,"txId":7,"walpost_merged":true}"#
+    );
+    assert_eq!(read(&text).partial, Some(partial));
 }
 
 #[test]

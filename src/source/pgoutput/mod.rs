@@ -156,6 +156,11 @@ pub(super) fn table_of(message: &[u8]) -> Option<u32> {
     }
 }
 
+/// Whether the message is an Update that has neither the old key nor the old row.
+pub(super) fn is_update_without_old_row(message: &[u8]) -> bool {
+    matches!(message, [b'U', _, _, _, _, b'N', ..])
+}
+
 /// The content of a [`Message::Origin`].
 pub(super) fn parse_origin(message: &[u8]) -> Option<ReplicationOrigin> {
     origin(&mut Cursor::new(message.get(1..)?)).ok()

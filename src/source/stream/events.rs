@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::Source;
 use super::hold::Merging;
 use super::omitted::Completion;
+use super::partitions::Ancestors;
 use super::parts::{ChangeParts, EventParts};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
@@ -35,6 +36,8 @@ pub(super) enum Handled {
     WaitingForCatalog,
     /// The message stays in the buffer until more of its transaction has arrived.
     WaitingForCommit,
+    /// The message stays in the buffer, from which the hold takes it.
+    Held,
     /// A streamed transaction has committed.
     Replay(Box<Replay>),
     /// The connection must be replaced by one with protocol version 1.
@@ -53,11 +56,13 @@ impl Source {
             if self.partitions.is_asking()
                 || self.omitted.is_reading()
                 || self.is_waiting_for_task()
+                || !self.advance_hold()?
             {
                 return Ok(None);
             }
             self.replay.take_if(|replay| replay.peek().is_none());
-            let (handled, frame) = match self.replay.as_ref().and_then(Replay::peek) {
+            let buffered = self.hold.peek().or_else(|| self.replay.as_ref()?.peek());
+            let (handled, frame) = match buffered {
                 Some((lsn, range)) => (self.handle_message(lsn, range)?, None),
                 None => match self.connection()?.peek()? {
                     Some(frame) => (self.handle_frame(&frame)?, Some(frame)),
@@ -67,6 +72,7 @@ impl Source {
             match handled {
                 Handled::EventBeforeMessage(parts) => return Ok(Some(parts)),
                 Handled::WaitingForCatalog | Handled::WaitingForCommit => return Ok(None),
+                Handled::Held => {}
                 Handled::Fallback(reason) => self.fall_back(reason),
                 Handled::Nothing => self.consume(frame),
                 Handled::Replay(replay) => {
@@ -82,8 +88,11 @@ impl Source {
         }
     }
 
-    /// Moves past a frame of the connection or, for `None`, a message of the replay.
-    fn consume(&mut self, frame: Option<Frame>) {
+    /// Moves past a frame of the connection or, for `None`, a message of the hold or the replay.
+    pub(super) fn consume(&mut self, frame: Option<Frame>) {
+        if self.hold.consume() {
+            return;
+        }
         match (frame, &mut self.connection, &mut self.replay) {
             (Some(frame), Some(connection), _) => connection.buffer.consume(&frame),
             (None, _, Some(replay)) => replay.consume(),
@@ -93,6 +102,9 @@ impl Source {
 
     /// A range of the message being handled.
     pub(super) fn bytes(&self, range: Range<usize>) -> &[u8] {
+        if let Some(bytes) = self.hold.bytes(range.clone()) {
+            return bytes;
+        }
         match (&self.replay, &self.connection) {
             (Some(replay), _) => replay.bytes(range),
             (None, Some(connection)) => connection.buffer.bytes(range),
@@ -386,19 +398,11 @@ impl Source {
     /// Handles a Relation message: yields it for an outbox table, and starts a catalog query if the
     /// table may be a partition of one.
     fn handle_relation(&mut self, relation: Relation) -> Result<Handled, Failure> {
-        let ancestors = self.partitions.take(relation.oid);
+        let ancestors = self.take_ancestors(relation.oid);
         let name = format!("{}.{}", relation.schema, relation.table);
         // A replay begins with the tables whose rows were not buffered.
         let rows_were_discarded = self.replay.is_some() && !self.in_transaction();
         let oid = relation.oid;
-        // With the catalog's answer, the message is handled for the second time.
-        if ancestors.is_none() {
-            let xid = self
-                .transactions
-                .current()
-                .map(|commit| Xid::new(commit.xid));
-            self.facts.on_relation(oid, xid);
-        }
         let described = self.relations.describe(relation, ancestors.as_ref());
         if !matches!(described, Described::AskCatalog(_)) {
             self.premature.remove(&oid);
@@ -429,6 +433,19 @@ impl Source {
         }
     }
 
+    /// The catalog's answer, if this is the second time that the table's Relation message is handled.
+    pub(super) fn take_ancestors(&mut self, oid: u32) -> Option<Ancestors> {
+        let ancestors = self.partitions.take(oid);
+        if ancestors.is_none() {
+            let xid = self
+                .transactions
+                .current()
+                .map(|commit| Xid::new(commit.xid));
+            self.facts.on_relation(oid, xid);
+        }
+        ancestors
+    }
+
     fn handle_insert(
         &mut self,
         relation: u32,
@@ -448,6 +465,7 @@ impl Source {
         }
         match self.hold_insert(relation, start, &message)? {
             Merging::Waiting => Ok(Handled::WaitingForCommit),
+            Merging::Held => Ok(Handled::Held),
             Merging::Merged => {
                 self.handle_change(relation, start, message, new, EventParts::MergedInsert)
             }
@@ -456,7 +474,7 @@ impl Source {
                     self.handle_change(relation, start, message, new, EventParts::Insert)?;
                 Ok(self.absorb(handled))
             }
-            Merging::Unaffected | Merging::TooLate => {
+            Merging::Unaffected => {
                 self.handle_change(relation, start, message, new, EventParts::Insert)
             }
         }
@@ -481,17 +499,13 @@ impl Source {
                 });
             }
         }
-        let merging = self.hold_update(relation, start, &message, old.as_ref(), &new);
         let handled = self.handle_change(relation, start, message, new, |change| {
             EventParts::Update(change, old)
         })?;
-        match (merging, handled) {
-            (Merging::Absorbed, handled) => Ok(self.absorb(handled)),
-            (Merging::TooLate, Handled::Event(EventParts::Update(..))) => {
-                Err(self.late_update(relation))
-            }
-            (_, handled) => Ok(handled),
+        if self.hold.is_absorbed() {
+            return Ok(self.absorb(handled));
         }
+        Ok(handled)
     }
 
     /// A change that is part of an earlier insert counts as delivered with it.
@@ -515,12 +529,7 @@ impl Source {
     ) -> Result<Handled, Failure> {
         self.last_commit.on_change();
         if self.relations.ours(relation)?.is_none() {
-            self.foreign_changes += 1;
-            if let Some(loss) = self.relations.take_doubt(relation)
-                && let Some(losses) = &self.losses
-            {
-                losses.raise_lasting(&loss);
-            }
+            self.skip_foreign_change(relation);
             return Ok(Handled::Nothing);
         }
         let lsn = self.change_lsn(start)?;
@@ -540,6 +549,15 @@ impl Source {
             }
             ChangeAction::Take(commit) => Handled::Event(event(commit)),
         })
+    }
+
+    pub(super) fn skip_foreign_change(&mut self, relation: u32) {
+        self.foreign_changes += 1;
+        if let Some(loss) = self.relations.take_doubt(relation)
+            && let Some(losses) = &self.losses
+        {
+            losses.raise_lasting(&loss);
+        }
     }
 
     /// Whether a recovery has published this table's rows of the open transaction.

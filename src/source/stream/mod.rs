@@ -152,6 +152,7 @@ impl Source {
             streaming: None,
             replay: None,
             attempt: format!("stream from slot \"{}\"", options.slot),
+            hold: Hold::new(database.clone()),
             omitted: OmittedValues::new(database.clone()),
             partitions: Partitions::new(database, &options),
             relations: Relations::new(options.tables, options.ownership),
@@ -161,7 +162,6 @@ impl Source {
             losses: None,
             foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
-            hold: Hold::default(),
             last_commit: LastCommit::new(options.at, SeenCommits::none_since(options.at.as_u64())),
             send_lag: SendLag::default(),
             publication: options.publication,
@@ -269,11 +269,11 @@ impl Source {
         if self.is_waiting_for_task() {
             return self.finish_streaming_task().await;
         }
+        if self.hold.is_busy() {
+            return self.hold.wait().await;
+        }
         if self.replay.is_some() {
             return Ok(());
-        }
-        if self.connection()?.peek()?.is_none() {
-            self.hold.on_buffer_drained();
         }
         loop {
             let connection = self.connection.as_mut().ok_or_else(disconnected)?;

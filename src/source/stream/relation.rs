@@ -54,13 +54,29 @@ impl Relations {
     /// Takes a description, with its `ancestors` once the catalog was asked.
     pub(super) fn describe(
         &mut self,
+        relation: Relation,
+        ancestors: Option<&Ancestors>,
+    ) -> Described {
+        let oid = relation.oid;
+        let described = self.identify(relation, ancestors);
+        let known = match &described {
+            Described::Ours(relation) => Known::Ours(Arc::clone(relation)),
+            Described::Foreign => Known::Foreign,
+            Described::AskCatalog(_) => return described,
+        };
+        self.known.insert(oid, known);
+        described
+    }
+
+    /// As [`Relations::describe`], for a description that is still ahead: rows keep the table's present layout.
+    pub(super) fn identify(
+        &mut self,
         mut relation: Relation,
         ancestors: Option<&Ancestors>,
     ) -> Described {
         let oid = relation.oid;
         // Its columns can resemble a dropped partition's, and the offset of 0.6.0 can list it as selected.
         if TableFilter::is_repack_table(&relation.schema, &relation.table) {
-            self.known.insert(oid, Known::Foreign);
             return Described::Foreign;
         }
         let named = self.filter.names(&relation.schema, &relation.table);
@@ -90,16 +106,13 @@ impl Relations {
             }
         };
         let Some(own) = own else {
-            self.known.insert(oid, Known::Foreign);
             return Described::Foreign;
         };
         if let Some(name) = self.configured_name(&own).filter(|_| !named) {
             (relation.schema, relation.table) = name;
         }
         self.ownership.learn(oid, own);
-        let relation = Arc::new(relation);
-        self.known.insert(oid, Known::Ours(Arc::clone(&relation)));
-        Described::Ours(relation)
+        Described::Ours(Arc::new(relation))
     }
 
     /// The warning for the first skipped change of a table that may have been a partition. A description

@@ -39,6 +39,8 @@ struct Open {
     before_last: Option<(Lsn, u64)>,
     /// Whether [`TransactionState::end_boundary`] has returned it.
     end_reported: bool,
+    /// See [`Partial::is_merged`].
+    is_merged: bool,
 }
 
 /// What to do with a change.
@@ -110,6 +112,13 @@ impl TransactionState {
         self.partial.filter(|partial| partial.xid == Some(xid))
     }
 
+    /// Notes that the open transaction's outbox rows are yielded with all their updates.
+    pub(super) fn set_merged(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.is_merged = true;
+        }
+    }
+
     /// Skips no further change of the [`TransactionState::delivered_part`].
     pub(super) fn deliver_again(&mut self) {
         self.partial = None;
@@ -131,6 +140,7 @@ impl TransactionState {
             xid: Some(open.commit.xid),
             lsn,
             events: Some(events),
+            is_merged: open.is_merged,
         })
     }
 
@@ -148,6 +158,7 @@ impl TransactionState {
             last: None,
             before_last: None,
             end_reported: false,
+            is_merged: false,
         });
         Ok(())
     }
@@ -278,6 +289,7 @@ mod tests {
             xid: Some(7),
             lsn: lsn(90),
             events: Some(0),
+            is_merged: false,
         };
         let mut transactions = TransactionState::new(Some(partial));
         transactions.begin(60, info(6)).unwrap();
@@ -299,6 +311,7 @@ mod tests {
             xid: Some(7),
             lsn: lsn(90),
             events: Some(3),
+            is_merged: false,
         };
         let mut transactions = TransactionState::new(Some(partial));
         transactions.begin(100, info(7)).unwrap();

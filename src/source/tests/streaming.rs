@@ -240,6 +240,7 @@ async fn a_position_that_debezium_left_inside_a_transaction_repeats_nothing_befo
         xid: Some(xid),
         lsn,
         events: Some(1),
+        is_merged: false,
     });
     let replication = Replication::open(&server.database()).await.unwrap();
     let mut source = replication.start(start).await.unwrap();

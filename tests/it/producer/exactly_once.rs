@@ -298,7 +298,8 @@ fn a_transaction_that_timed_out_comes_again_and_once() {
 #[test]
 fn a_transaction_over_the_limit_goes_on_inside_after_a_kill() {
     let mut scene = Scene::new("once");
-    // Slow enough to be killed three times inside it.
+    // Slow enough to be killed three times inside it. With updates, no row would precede the commit.
+    scene.publish_only_inserts();
     let relay = Relay::to(scene.postgres.port());
     relay.set(Weather::Throttle(500_000));
     let connector = connector(&scene)

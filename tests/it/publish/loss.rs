@@ -116,28 +116,29 @@ fn a_kill_inside_a_large_transaction_loses_none_of_it() {
     let relay_of = |scene: &Scene| crate::support::Relay::to(scene.postgres.port());
     let mut scene = Scene::on("loss", Postgres::private(&[]), Kafka::shared());
     let relay = relay_of(&scene);
+    // Without updates, rows are published before the commit has arrived, and need no temporary file.
+    scene.publish_only_inserts();
     let connector = scene
         .connector()
         .set("outbox.transaction.buffer.bytes", "1000000")
         .set("database.port", &relay.port().to_string());
-    let mut walpost = stream(&scene, &connector);
+    let files = crate::support::connector::write_files(&scene.worker(), &[&connector]);
+    let mut walpost = crate::support::Walpost::start_files(files, &[("TMPDIR", "/nonexistent")]);
+    walpost.wait_streaming();
     scene.event("k", 0);
     scene.tail("order").at_least(1);
     let start = scene.position();
     scene.wait_confirmed(start);
-    let carried = relay.carried();
+    relay.set(crate::support::relay::Weather::Throttle(1_000_000));
     scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)
          select 'order', 'k', jsonb_build_object('n', n, 'pad', repeat('x', 1000))
          from generate_series(1, 20000) n order by n",
     );
     let end = scene.position();
-    wait::until("a third has come", wait::SOON, || {
-        relay.carried() - carried > 7_000_000
-    });
-    relay.set(crate::support::relay::Weather::Stall);
     let mut tail = scene.tail("order");
     tail.at_least(1_000);
+    relay.set(crate::support::relay::Weather::Stall);
     let seen = tail.so_far().len();
     assert!(
         (1_000..20_000).contains(&seen),

@@ -1,200 +1,184 @@
-//! Applies a transaction's updates to the rows that it has inserted into one outbox and its partitions. No I/O.
+//! Finds the updates of the rows that a window has inserted, and applies them when such a row is delivered.
 //!
-//! A transaction can alter its table, and partitions can order their columns differently. A row is therefore kept
-//! by *slots*: one for each column, starting with those of the [`OutboxLayout`].
+//! No values stay in memory. A first pass notes the keys that updates name. A second pass follows only the rows with
+//! those keys, and keeps the places of their changes.
 
-use std::rc::Rc;
+use std::collections::{BTreeSet, HashSet};
 
-use super::table::{OutboxLayout, cell_at, key_positions, select};
+use foldhash::fast::RandomState;
+use sha2::{Digest as _, Sha256};
+use smallvec::SmallVec;
+
+use super::shape::{RowChange, Shape};
+use super::spool::Spool;
+use crate::common::error::Failure;
 use crate::common::record::FastMap;
-use crate::postgres::row::{Cell, OwnedTuple, Span};
-use crate::source::pgoutput::Message;
-use crate::source::row::Relation;
+use crate::postgres::row::{Cell, OwnedTuple};
 
-/// Identifies a held message. The rows of a `COPY` share their LSN.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct MessagePlace {
-    pub(super) lsn: u64,
-    /// Where the message starts in its buffer.
-    pub(super) start: usize,
+/// Stands for some values of a row. With a full replica identity, a key is as large as its row.
+type Digest = [u64; 2];
+
+pub(super) struct Merger {
+    /// By the number of the layout.
+    shapes: Vec<Shape>,
+    /// The first half of each key that an update names.
+    updated_keys: HashSet<u64, RandomState>,
+    /// By table, the shape of its last change.
+    last_shapes: FastMap<u32, usize>,
+    inserted: InsertedRows,
+    /// By their metadata, the rows of partitions that were inserted without a payload.
+    without_payload: FastMap<Digest, usize>,
+    /// The places of the changes that are part of an earlier insert, in ascending order.
+    absorbed: Vec<u64>,
 }
 
-/// What merging has made of a message.
-#[derive(Debug)]
-pub(super) enum Merged {
-    /// An insert, with the row to publish in its place.
-    Row(OwnedTuple),
-    /// A change that is part of an earlier insert.
-    Absorbed,
+#[derive(Default)]
+struct InsertedRows {
+    /// In the order of their inserts.
+    rows: Vec<InsertedRow>,
+    /// The rows that still exist.
+    by_key: BTreeSet<(Digest, usize)>,
 }
 
-pub(super) struct Merger<'a> {
-    outbox: &'a OutboxLayout,
-    is_partitioned: bool,
-    /// The name of each slot.
-    names: Vec<String>,
-    tables: FastMap<u32, TableRows<'a>>,
-    rows: Vec<InsertedRow<'a>>,
-    /// By [`OutboxLayout::metadata`], the rows of partitions that were inserted without a payload.
-    without_payload: FastMap<Vec<Cell<'a>>, usize>,
-    absorbed: Vec<MessagePlace>,
-}
-
-/// The outbox or one of its partitions.
-struct TableRows<'a> {
-    relation: Relation,
-    /// The slot of each of its columns.
-    slots: Rc<[usize]>,
-    /// The slots by which an update or a delete names its row.
-    key: Vec<usize>,
-    is_key_unique: bool,
-    /// The inserted rows that still exist.
-    by_key: FastMap<Vec<Cell<'a>>, Vec<usize>>,
-}
-
-struct InsertedRow<'a> {
-    place: MessagePlace,
-    /// The slots of the insert's columns.
-    slots: Rc<[usize]>,
-    /// The table that has the row now.
+struct InsertedRow {
+    place: u64,
+    /// The places of its updates.
+    updates: SmallVec<u64, 2>,
+    /// The table that has the row now, and its key there.
     table: u32,
-    cells: Vec<Cell<'a>>,
-    /// What to publish instead of `cells`, while the last updates have only emptied the payload.
-    before_emptying: Option<Vec<Cell<'a>>>,
-    is_updated: bool,
+    key: Digest,
 }
 
-impl<'a> Merger<'a> {
-    pub(super) fn new(outbox: &'a OutboxLayout, is_partitioned: bool) -> Self {
-        let mut merger = Self {
-            outbox,
-            is_partitioned,
-            names: Vec::new(),
-            tables: FastMap::default(),
-            rows: Vec::new(),
+/// An inserted row with its updates, by slots.
+struct UpdatedRow<'a> {
+    /// The shape of the insert.
+    shape: &'a Shape,
+    cells: OwnedTuple,
+    /// What to publish instead of `cells`, while the last updates have only emptied the payload.
+    before_emptying: Option<OwnedTuple>,
+    changed_at: u64,
+}
+
+/// The row to publish in place of an insert.
+pub(super) struct MergedRow {
+    pub(super) row: OwnedTuple,
+    /// The LSN of the last update that has changed its record, or 0.
+    pub(super) changed_at: u64,
+}
+
+impl Merger {
+    pub(super) fn new(shapes: Vec<Shape>) -> Self {
+        Self {
+            shapes,
+            updated_keys: HashSet::default(),
+            last_shapes: FastMap::default(),
+            inserted: InsertedRows::default(),
             without_payload: FastMap::default(),
             absorbed: Vec::new(),
-        };
-        merger.describe(Relation::clone(&outbox.relation));
-        merger
+        }
     }
 
-    pub(super) fn describe(&mut self, relation: Relation) {
-        let before = self.tables.remove(&relation.oid);
-        let mut slots: Vec<usize> = Vec::new();
-        for (position, column) in relation.columns.iter().enumerate() {
-            let known = before
-                .as_ref()
-                .and_then(|before| before.slot_in(&relation, position));
-            slots.push(known.unwrap_or_else(|| self.slot(&column.name)));
-        }
-        let mut key: Vec<usize> = key_positions(&relation)
-            .into_iter()
-            .map(|position| slots[position])
-            .collect();
-        let is_full = relation.replica_identity == b'f';
-        let is_key_unique = !is_full && !key.is_empty();
-        if key.is_empty() {
-            key.clone_from(&self.outbox.id);
-        }
-        let mut existing: Vec<usize> = Vec::new();
-        if let Some(before) = before {
-            // The value that an added column has in earlier rows is not in the WAL.
-            if is_full {
-                key.retain(|slot| before.slots.contains(slot));
-            }
-            existing.extend(before.by_key.into_values().flatten());
-            existing.sort_unstable();
-        }
-        let mut table = TableRows {
-            relation,
-            slots: slots.into(),
-            key,
-            is_key_unique,
-            by_key: FastMap::default(),
-        };
-        for row in existing {
-            table.add(row, &self.rows[row].cells);
-        }
-        self.tables.insert(table.relation.oid, table);
+    pub(super) fn may_have_moves(&self) -> bool {
+        self.shapes.iter().any(|shape| shape.is_partitioned)
     }
 
-    fn slot(&mut self, name: &str) -> usize {
-        if let Some(slot) = self.names.iter().position(|known| known == name) {
-            return slot;
+    /// Takes the next change of an outbox in the first pass.
+    pub(super) fn note(&mut self, layout: usize, message: &[u8]) {
+        let shape = &self.shapes[layout];
+        if message.starts_with(b"U")
+            && let Some(RowChange::Update { old, new }) = shape.parse(message)
+        {
+            let named = old.unwrap_or(new);
+            self.updated_keys.insert(key(shape, |slot| named[slot])[0]);
         }
-        self.names.push(name.to_owned());
-        self.names.len() - 1
     }
 
-    /// Takes the next message of the outbox or a partition. `spans` are those of its `bytes`.
+    /// Takes the next change of an outbox in the second pass, which is the next message of the `spool`.
     pub(super) fn add(
         &mut self,
-        place: MessagePlace,
-        message: Message,
-        bytes: &'a [u8],
-        spans: &[Span],
-    ) {
-        match message {
-            Message::Relation(relation) => self.describe(relation),
-            Message::Insert { relation, .. } => {
-                let new = self.cells(relation, bytes, spans);
-                self.insert(place, relation, new);
-            }
-            Message::Update {
-                relation,
-                old_spans,
-                new_spans,
-            } => {
-                let new = self.cells(relation, bytes, &spans[new_spans]);
-                let old = old_spans.map(|old| self.cells(relation, bytes, &spans[old]));
-                self.update(place, relation, old.as_deref(), &new);
-            }
-            Message::Delete { relation } => {
-                let old = self.cells(relation, bytes, spans);
-                if let Some(table) = self.tables.get_mut(&relation) {
-                    table.take(&old);
+        spool: &Spool,
+        layout: usize,
+        message: &[u8],
+    ) -> Result<(), Failure> {
+        self.follow_altered_key(spool, layout)?;
+        let shape = &self.shapes[layout];
+        match shape.parse(message) {
+            Some(RowChange::Insert(new)) => self.insert(spool, layout, &new)?,
+            Some(RowChange::Update { old, new }) => {
+                let named = old.as_ref().unwrap_or(&new);
+                let old_key = key(shape, |slot| named[slot]);
+                let new_key = match &old {
+                    Some(old) => key(shape, |slot| updated(old[slot], new[slot])),
+                    None => old_key,
+                };
+                if let Some(row) = self.inserted.take(old_key) {
+                    self.absorb(spool.place(), row, layout, new_key);
+                } else if shape.is_key_unique {
+                    // An older row can take the key of one whose delete is not published.
+                    self.inserted.take(new_key);
                 }
             }
-            _ => {}
+            Some(RowChange::Delete(old)) => {
+                self.inserted.take(key(shape, |slot| old[slot]));
+            }
+            None => {}
         }
+        Ok(())
     }
 
-    /// A tuple by slots. A slot that the table lacks counts as unchanged.
-    fn cells(&self, oid: u32, bytes: &'a [u8], spans: &[Span]) -> Vec<Cell<'a>> {
-        let mut cells = vec![Cell::Unchanged; self.names.len()];
-        if let Some(table) = self.tables.get(&oid) {
-            for (slot, span) in table.slots.iter().zip(spans) {
-                cells[*slot] = span.cell(bytes);
-            }
+    /// Indexes a table's rows by another key, if the transaction has altered its replica identity.
+    fn follow_altered_key(&mut self, spool: &Spool, layout: usize) -> Result<(), Failure> {
+        let shape = &self.shapes[layout];
+        if !shape.has_other_key {
+            return Ok(());
         }
-        cells
+        let last = self.last_shapes.insert(shape.table(), layout);
+        if last.is_none_or(|last| self.shapes[last].key == shape.key) {
+            return Ok(());
+        }
+        let InsertedRows { rows, by_key } = &mut self.inserted;
+        let mut existing: Vec<usize> = by_key
+            .extract_if(.., |(_, row)| rows[*row].table == shape.table())
+            .map(|(_, row)| row)
+            .collect();
+        existing.sort_unstable();
+        for row in existing {
+            let cells = self.read_row(spool, row)?.cells;
+            let key = key(shape, |slot| cells.as_tuple().cell(slot));
+            self.inserted.index(row, shape, key);
+        }
+        Ok(())
     }
 
-    fn insert(&mut self, place: MessagePlace, oid: u32, new: Vec<Cell<'a>>) {
-        if let Some(row) = self.moved_row(oid, &new) {
-            if let Some(table) = self.tables.get_mut(&self.rows[row].table) {
-                table.remove(row, &self.rows[row].cells);
-            }
-            self.apply(place, row, oid, &new);
-            return;
+    fn insert(&mut self, spool: &Spool, layout: usize, new: &[Cell<'_>]) -> Result<(), Failure> {
+        let shape = &self.shapes[layout];
+        let may_move = shape.is_partitioned && shape.lacks_payload(|slot| new[slot]);
+        if !may_move && self.updated_keys.is_empty() && self.without_payload.is_empty() {
+            return Ok(());
         }
-        let Some(table) = self.tables.get_mut(&oid) else {
-            return;
-        };
-        let row = self.rows.len();
-        table.add(row, &new);
-        if self.is_partitioned && self.outbox.lacks_payload(|slot| cell_at(&new, slot)) {
-            self.without_payload.insert(self.outbox.metadata(&new), row);
+        let key = key(shape, |slot| new[slot]);
+        if let Some(row) = self.moved_row(spool, shape, new, key)? {
+            let old_key = self.inserted.rows[row].key;
+            self.inserted.by_key.remove(&(old_key, row));
+            self.absorb(spool.place(), row, layout, key);
+            return Ok(());
         }
-        self.rows.push(InsertedRow {
-            place,
-            slots: Rc::clone(&table.slots),
-            table: oid,
-            cells: new,
-            before_emptying: None,
-            is_updated: false,
+        if !may_move && !shape.has_other_key && !self.updated_keys.contains(&key[0]) {
+            return Ok(());
+        }
+        let row = self.inserted.rows.len();
+        self.inserted.rows.push(InsertedRow {
+            place: spool.place(),
+            updates: SmallVec::new(),
+            table: shape.table(),
+            key,
         });
+        self.inserted.index(row, shape, key);
+        if may_move {
+            self.without_payload
+                .insert(metadata(shape, |slot| new[slot]), row);
+        }
+        Ok(())
     }
 
     /// The row that an update has moved to another partition, if the insert of `new` is that update.
@@ -202,116 +186,179 @@ impl<'a> Merger<'a> {
     /// The WAL has such an update as an ordinary delete and insert, and the publication may omit the delete. So a
     /// row counts as moved only if no content can be lost: it has no payload yet, and its record is otherwise the
     /// same.
-    fn moved_row(&self, oid: u32, new: &[Cell<'a>]) -> Option<usize> {
+    fn moved_row(
+        &self,
+        spool: &Spool,
+        shape: &Shape,
+        new: &[Cell<'_>],
+        key: Digest,
+    ) -> Result<Option<usize>, Failure> {
         if self.without_payload.is_empty() {
-            return None;
+            return Ok(None);
         }
-        let metadata = self.outbox.metadata(new);
-        let index = *self.without_payload.get(&metadata)?;
-        let row = &self.rows[index];
-        let key = &self.tables.get(&oid)?.key;
-        let is_elsewhere = row.table != oid || select(&row.cells, key) != select(new, key);
-        let is_incomplete = row.before_emptying.is_none()
-            && self.outbox.lacks_payload(|slot| cell_at(&row.cells, slot));
-        (is_elsewhere && is_incomplete && self.outbox.metadata(&row.cells) == metadata)
-            .then_some(index)
+        let wanted = metadata(shape, |slot| new[slot]);
+        let Some(&index) = self.without_payload.get(&wanted) else {
+            return Ok(None);
+        };
+        if self.inserted.rows[index].key == key {
+            return Ok(None);
+        }
+        let row = self.read_row(spool, index)?;
+        let cells = row.cells.as_tuple();
+        let is_moved = row.before_emptying.is_none()
+            && row.shape.lacks_payload(|slot| cells.cell(slot))
+            && metadata(row.shape, |slot| cells.cell(slot)) == wanted;
+        Ok(is_moved.then_some(index))
     }
 
-    fn update(
-        &mut self,
-        place: MessagePlace,
-        oid: u32,
-        old: Option<&[Cell<'a>]>,
-        new: &[Cell<'a>],
-    ) {
-        let Some(table) = self.tables.get_mut(&oid) else {
-            return;
-        };
-        if let Some(row) = table.take(old.unwrap_or(new)) {
-            self.apply(place, row, oid, new);
-        } else if old.is_some() && table.is_key_unique {
-            // An older row can take the key of one whose delete is not published.
-            table.take(new);
-        }
-    }
-
-    /// Applies the change at `place` to a row that no table has in its index.
-    fn apply(&mut self, place: MessagePlace, index: usize, oid: u32, new: &[Cell<'a>]) {
-        let outbox = self.outbox;
-        let row = &mut self.rows[index];
-        let before = match row.before_emptying.take() {
-            Some(cells) => cells,
-            None => row.cells.clone(),
-        };
-        row.cells.resize(new.len(), Cell::Unchanged);
-        for (cell, value) in row.cells.iter_mut().zip(new) {
-            if *value != Cell::Unchanged {
-                *cell = *value;
-            }
-        }
-        if outbox.lacks_payload(|slot| cell_at(&row.cells, slot))
-            && !outbox.lacks_payload(|slot| cell_at(&before, slot))
-            && outbox.metadata(&row.cells) == outbox.metadata(&before)
-        {
-            row.before_emptying = Some(before);
-        }
-        row.table = oid;
-        row.is_updated = true;
-        if let Some(table) = self.tables.get_mut(&oid) {
-            table.add(index, &row.cells);
-        }
+    /// Makes the change at `place` part of a row that is not in the index.
+    fn absorb(&mut self, place: u64, row: usize, layout: usize, key: Digest) {
+        self.inserted.rows[row].updates.push(place);
+        self.inserted.index(row, &self.shapes[layout], key);
         self.absorbed.push(place);
     }
 
-    /// The LSN of the last change that has become part of an insert.
-    pub(super) fn last_absorbed(&self) -> Option<u64> {
-        self.absorbed.last().map(|place| place.lsn)
+    /// Whether any change is part of an earlier insert.
+    pub(super) fn has_merged(&self) -> bool {
+        !self.absorbed.is_empty()
     }
 
-    /// Adds the messages that differ from what the server has sent to `merged`.
-    pub(super) fn finish(self, merged: &mut FastMap<MessagePlace, Merged>) {
-        for row in self.rows.into_iter().filter(|row| row.is_updated) {
-            let cells = row.before_emptying.unwrap_or(row.cells);
-            let columns = row.slots.iter().map(|slot| cell_at(&cells, *slot));
-            merged.insert(row.place, Merged::Row(OwnedTuple::from_cells(columns)));
+    pub(super) fn is_absorbed(&self, place: u64) -> bool {
+        self.absorbed.binary_search(&place).is_ok()
+    }
+
+    /// What has become of the next message of the `spool`. `None` unless it inserts a row that is then updated.
+    pub(super) fn merged_row(&self, spool: &Spool) -> Result<Option<MergedRow>, Failure> {
+        let rows = &self.inserted.rows;
+        let row = match rows.binary_search_by_key(&spool.place(), |row| row.place) {
+            Ok(index) if !rows[index].updates.is_empty() => self.read_row(spool, index)?,
+            _ => return Ok(None),
+        };
+        let published = row.before_emptying.unwrap_or(row.cells);
+        let cells = published.as_tuple();
+        Ok(Some(MergedRow {
+            row: OwnedTuple::from_cells(row.shape.slots.iter().map(|slot| cells.cell(*slot))),
+            changed_at: row.changed_at,
+        }))
+    }
+
+    /// Reads a row's insert, and applies the updates that were found so far.
+    fn read_row(&self, spool: &Spool, index: usize) -> Result<UpdatedRow<'_>, Failure> {
+        let inserted = &self.inserted.rows[index];
+        let (header, message) = spool.message_at(inserted.place)?;
+        let (shape, cells) = self.new_cells(header.layout, &message)?;
+        let mut row = UpdatedRow {
+            shape,
+            cells: OwnedTuple::from_cells(cells.into_iter()),
+            before_emptying: None,
+            changed_at: 0,
+        };
+        for place in &inserted.updates {
+            let (header, message) = spool.message_at(*place)?;
+            let (_, cells) = self.new_cells(header.layout, &message)?;
+            row.apply(header.lsn, &cells);
         }
-        for place in self.absorbed {
-            merged.insert(place, Merged::Absorbed);
+        Ok(row)
+    }
+
+    /// The new row of a message that the second pass has taken.
+    fn new_cells<'m>(
+        &self,
+        layout: Option<usize>,
+        message: &'m [u8],
+    ) -> Result<(&Shape, Vec<Cell<'m>>), Failure> {
+        if let Some(shape) = layout.and_then(|layout| self.shapes.get(layout))
+            && let Some(RowChange::Insert(new) | RowChange::Update { new, .. }) =
+                shape.parse(message)
+        {
+            return Ok((shape, new));
+        }
+        Err(Failure::internal(
+            "a held change differs from what was written to its temporary file",
+        ))
+    }
+}
+
+impl InsertedRows {
+    fn index(&mut self, row: usize, shape: &Shape, key: Digest) {
+        // The publication may omit the delete or the TRUNCATE that has freed the key.
+        if shape.is_key_unique {
+            self.take(key);
+        }
+        self.rows[row].table = shape.table();
+        self.rows[row].key = key;
+        self.by_key.insert((key, row));
+    }
+
+    /// Removes the newest row with this key from the index.
+    fn take(&mut self, key: Digest) -> Option<usize> {
+        let (_, row) = *self
+            .by_key
+            .range((key, 0)..=(key, usize::MAX))
+            .next_back()?;
+        self.by_key.remove(&(key, row));
+        Some(row)
+    }
+}
+
+impl UpdatedRow<'_> {
+    fn apply(&mut self, lsn: u64, new: &[Cell<'_>]) {
+        let old = self.cells.as_tuple();
+        let cells = (0..new.len()).map(|slot| updated(old.cell(slot), new[slot]));
+        let cells = OwnedTuple::from_cells(cells);
+        let replaced = std::mem::replace(&mut self.cells, cells);
+        let published = self.before_emptying.take().unwrap_or(replaced);
+
+        let shape = self.shape;
+        let before = published.as_tuple();
+        let after = self.cells.as_tuple();
+        let is_same = |slot: usize| before.cell(slot) == after.cell(slot);
+        let has_same_metadata = shape.metadata.iter().copied().all(is_same);
+        let has_same_payload = shape
+            .layout
+            .payload
+            .iter()
+            .all(|position| is_same(shape.slots[*position]));
+        let is_emptied = shape.lacks_payload(|slot| after.cell(slot))
+            && !shape.lacks_payload(|slot| before.cell(slot));
+        if has_same_metadata && is_emptied {
+            self.before_emptying = Some(published);
+        } else if !has_same_metadata || !has_same_payload {
+            self.changed_at = lsn;
         }
     }
 }
 
-impl<'a> TableRows<'a> {
-    /// The slot that a column of the `altered` table had before, also under another name.
-    fn slot_in(&self, altered: &Relation, position: usize) -> Option<usize> {
-        let before = &self.relation.columns;
-        let column = &altered.columns[position];
-        if let Some(known) = before.iter().position(|known| known.name == column.name) {
-            return Some(self.slots[known]);
-        }
-        let replaced = before.get(position)?;
-        let is_renamed = replaced.type_oid == column.type_oid
-            && altered.columns.iter().all(|now| now.name != replaced.name);
-        is_renamed.then(|| self.slots[position])
-    }
+/// An update omits a TOAST value that it leaves as it is.
+fn updated<'a>(old: Cell<'a>, new: Cell<'a>) -> Cell<'a> {
+    if new == Cell::Unchanged { old } else { new }
+}
 
-    fn add(&mut self, row: usize, cells: &[Cell<'a>]) {
-        let rows = self.by_key.entry(select(cells, &self.key)).or_default();
-        // The publication may omit the delete or the TRUNCATE that has freed the key.
-        if self.is_key_unique {
-            rows.clear();
-        }
-        rows.push(row);
-    }
+/// Identifies a row within the window. `cell` reads a slot of the row.
+fn key<'a>(shape: &Shape, cell: impl Fn(usize) -> Cell<'a>) -> Digest {
+    digest(shape.table(), &shape.key, cell)
+}
 
-    /// Removes the newest row with the key of `cells` from the index.
-    fn take(&mut self, cells: &[Cell<'a>]) -> Option<usize> {
-        self.by_key.get_mut(&select(cells, &self.key))?.pop()
-    }
+/// Stands for a row's record apart from its payload, in any partition of its outbox.
+fn metadata<'a>(shape: &Shape, cell: impl Fn(usize) -> Cell<'a>) -> Digest {
+    digest(shape.layout.root, &shape.metadata, cell)
+}
 
-    fn remove(&mut self, row: usize, cells: &[Cell<'a>]) {
-        if let Some(rows) = self.by_key.get_mut(&select(cells, &self.key)) {
-            rows.retain(|other| *other != row);
+fn digest<'a>(oid: u32, slots: &[usize], cell: impl Fn(usize) -> Cell<'a>) -> Digest {
+    let mut hasher = Sha256::new();
+    hasher.update(oid.to_be_bytes());
+    for slot in slots {
+        match cell(*slot) {
+            Cell::Null => hasher.update(b"n"),
+            Cell::Unchanged => hasher.update(b"u"),
+            Cell::Text(text) => {
+                hasher.update(b"t");
+                hasher.update(text.len().to_be_bytes());
+                hasher.update(text);
+            }
         }
     }
+    let bytes: [u8; 32] = hasher.finalize().into();
+    let (words, _) = bytes.as_chunks::<8>();
+    [u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1])]
 }

@@ -14,12 +14,10 @@ pub(super) struct OutboxLayout {
     pub(super) root: u32,
     /// The columns of the event id.
     pub(super) id: Vec<usize>,
-    /// The columns by which an update names its row.
-    pub(super) identity: Vec<usize>,
     /// The columns that reach only the payload.
-    payload: Vec<usize>,
+    pub(super) payload: Vec<usize>,
     /// The other columns that reach the record.
-    metadata: Vec<usize>,
+    pub(super) metadata: Vec<usize>,
 }
 
 impl OutboxLayout {
@@ -41,16 +39,10 @@ impl OutboxLayout {
         let mut payload = positions(&relation, router, &router.payload);
         payload.retain(|position| !metadata.contains(position));
         let id = positions(&relation, router, &router.id);
-        let mut identity = key_positions(&relation);
-        // Partitions can have keys that the root lacks, under whose name they are published.
-        if identity.is_empty() {
-            identity.clone_from(&id);
-        }
         Self {
             relation,
             root,
             id,
-            identity,
             payload,
             metadata,
         }
@@ -65,34 +57,16 @@ impl OutboxLayout {
                 .all(|position| is_empty(cell(*position)))
     }
 
-    /// The values that make the row's record, apart from its payload.
-    pub(super) fn metadata<'a>(&self, row: &[Cell<'a>]) -> Vec<Cell<'a>> {
-        select(row, &self.metadata)
+    /// Whether its replica identity is a primary key or a unique index.
+    pub(super) fn has_key(&self) -> bool {
+        let relation = &self.relation;
+        relation.replica_identity != b'f' && relation.columns.iter().any(|column| column.key)
     }
 }
 
 /// `\x` is the text of an empty `bytea`.
 fn is_empty(cell: Cell<'_>) -> bool {
     matches!(cell, Cell::Null | Cell::Text(b"" | b"\\x"))
-}
-
-/// The columns of the replica identity.
-pub(super) fn key_positions(relation: &Relation) -> Vec<usize> {
-    (0..relation.columns.len())
-        .filter(|position| relation.columns[*position].key)
-        .collect()
-}
-
-/// The value at `position`; NULL past the end.
-pub(super) fn cell_at<'a>(row: &[Cell<'a>], position: usize) -> Cell<'a> {
-    row.get(position).copied().unwrap_or(Cell::Null)
-}
-
-pub(super) fn select<'a>(row: &[Cell<'a>], positions: &[usize]) -> Vec<Cell<'a>> {
-    positions
-        .iter()
-        .map(|position| cell_at(row, *position))
-        .collect()
 }
 
 /// The stored column of this name, or those that the computed column of this name reads.

@@ -1,12 +1,16 @@
 //! Merging, on messages as the server sends them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::merge::{Merged, Merger, MessagePlace};
+use super::merge::Merger;
+use super::shape::{PartitionKeys, shapes};
+use super::spool::Spool;
 use super::table::OutboxLayout;
+use super::window::{Window, WindowEnd};
 use crate::common::record::FastMap;
 use crate::config::{TransformKind, WorkerPairs, source_from_pairs};
-use crate::postgres::row::{Cell, Column};
+use crate::postgres::row::{Cell, Column, Tuple};
 use crate::source::pgoutput;
 use crate::source::row::Relation;
 
@@ -73,34 +77,73 @@ fn layout(relation: Relation) -> OutboxLayout {
     OutboxLayout::new(Arc::new(relation), 1, router)
 }
 
-/// For each change: its merged row, `absorbed` or `same`.
-fn merge(first: Relation, is_partitioned: bool, sent: &[Sent]) -> Vec<String> {
-    let layout = layout(first);
-    let mut merger = Merger::new(&layout, is_partitioned);
-    let mut places = Vec::new();
-    for (start, message) in sent.iter().enumerate() {
+/// The key columns of the table's partitions; `None` if it has none.
+type Partitions = Option<&'static [&'static str]>;
+
+/// The changes have the LSNs 1, 2 and so on.
+fn window(first: &Relation, partitions: Partitions, sent: &[Sent], spills: bool) -> Window {
+    let mut layouts = vec![Arc::new(layout(first.clone()))];
+    let mut current = FastMap::default();
+    current.insert(first.oid, 0);
+    let mut without_old_row = BTreeSet::new();
+    let mut spool = Spool::default();
+    if spills {
+        spool.spill().unwrap();
+    }
+    let mut lsn = 0;
+    for message in sent {
         match message {
-            Sent::Table(relation) => merger.describe(relation.clone()),
+            Sent::Table(relation) => {
+                current.insert(relation.oid, layouts.len());
+                layouts.push(Arc::new(layout(relation.clone())));
+            }
             Sent::Change(bytes) => {
-                let place = MessagePlace { lsn: 8, start };
-                let mut spans = Vec::new();
-                let message = pgoutput::parse(bytes, &mut spans).unwrap();
-                merger.add(place, message, bytes, &spans);
-                places.push(place);
+                let oid = pgoutput::table_of(bytes).unwrap();
+                if pgoutput::is_update_without_old_row(bytes) {
+                    without_old_row.insert(oid);
+                }
+                lsn += 1;
+                spool.push(lsn, Some(current[&oid]), bytes).unwrap();
             }
         }
     }
-    let mut merged = FastMap::default();
-    merger.finish(&mut merged);
-    places.iter().map(|place| show(merged.get(place))).collect()
+    spool.rewind().unwrap();
+    let mut keys = PartitionKeys::default();
+    if let Some(names) = partitions {
+        keys.insert(1, names.iter().map(|name| (*name).to_owned()).collect());
+    }
+    let merger = Merger::new(shapes(&layouts, &keys, &without_old_row));
+    Window::new(spool, merger, WindowEnd::Commit, true)
 }
 
-fn show(merged: Option<&Merged>) -> String {
-    let row = match merged {
-        None => return "same".to_owned(),
-        Some(Merged::Absorbed) => return "absorbed".to_owned(),
-        Some(Merged::Row(row)) => row.as_tuple(),
-    };
+/// For each change: its merged row, `absorbed` or `same`. Also returns how often the window has paused.
+fn deliver(mut window: Window) -> (Vec<String>, usize) {
+    let mut results = Vec::new();
+    let mut pauses = 0;
+    loop {
+        while !window.advance().unwrap() {
+            pauses += 1;
+        }
+        if window.spool.is_at_end() {
+            return (results, pauses);
+        }
+        results.push(match window.merger.merged_row(&window.spool).unwrap() {
+            Some(merged) => show(merged.row.as_tuple()),
+            None if window.merger.is_absorbed(window.spool.place()) => "absorbed".to_owned(),
+            None => "same".to_owned(),
+        });
+        window.spool.consume();
+    }
+}
+
+fn merge(first: Relation, partitions: Partitions, sent: &[Sent]) -> Vec<String> {
+    let (in_memory, _) = deliver(window(&first, partitions, sent, false));
+    let (from_file, _) = deliver(window(&first, partitions, sent, true));
+    assert_eq!(in_memory, from_file);
+    in_memory
+}
+
+fn show(row: Tuple<'_>) -> String {
     let values: Vec<&str> = (0..row.len())
         .map(|position| match row.cell(position) {
             Cell::Null => "-",
@@ -112,14 +155,14 @@ fn show(merged: Option<&Merged>) -> String {
 }
 
 /// Each case is a change and its result.
-fn check(first: Relation, is_partitioned: bool, cases: &[(&str, &str)]) {
+fn check(first: Relation, partitions: Partitions, cases: &[(&str, &str)]) {
     let sent: Vec<Sent> = cases.iter().map(|(text, _)| change(text)).collect();
     let expected: Vec<&str> = cases.iter().map(|(_, result)| *result).collect();
-    assert_eq!(merge(first, is_partitioned, &sent), expected, "{cases:?}");
+    assert_eq!(merge(first, partitions, &sent), expected, "{cases:?}");
 }
 
 fn check_keyed(cases: &[(&str, &str)]) {
-    check(relation(1, b'd', COLUMNS), false, cases);
+    check(relation(1, b'd', COLUMNS), None, cases);
 }
 
 #[test]
@@ -181,7 +224,7 @@ fn a_full_identity_finds_rows_by_all_their_values() {
         ("U1 1 k first long > 1 k second ~", "absorbed"),
     ];
     let table = relation(1, b'f', "*id *aggregateid *payload *note");
-    check(table, false, &cases);
+    check(table, None, &cases);
 }
 
 #[test]
@@ -192,7 +235,7 @@ fn a_table_that_is_altered_in_between_keeps_the_columns_of_the_insert() {
         Sent::Table(relation(1, b'i', "*id aggregateid body note added")),
         change("U1 1 k text ~ x"),
     ];
-    let merged = merge(relation(1, b'd', COLUMNS), false, &sent);
+    let merged = merge(relation(1, b'd', COLUMNS), None, &sent);
     assert_eq!(merged, ["1 a k text note", "absorbed"]);
 }
 
@@ -206,7 +249,7 @@ fn a_row_without_a_payload_is_followed_to_another_partition() {
         change("U2 - second k b 1"),
         change("I2 - other k b 2"),
     ];
-    let merged = merge(relation(1, b'd', COLUMNS), true, &sent);
+    let merged = merge(relation(1, b'd', COLUMNS), Some(&["id", "part"]), &sent);
     assert_eq!(
         merged,
         ["1 b k second -", "same", "absorbed", "absorbed", "same"]
@@ -218,5 +261,70 @@ fn a_row_without_a_payload_is_followed_to_another_partition() {
         ("I1 2 a k - -", "same"),
         ("I1 2 b j body -", "same"),
     ];
-    check(relation(1, b'd', COLUMNS), true, &via_root);
+    check(relation(1, b'd', COLUMNS), Some(&["id", "part"]), &via_root);
+}
+
+#[test]
+fn a_root_without_a_key_finds_rows_by_the_key_of_its_partitions() {
+    let cases = [
+        ("I1 1 a k draft long", "2 a k third long"),
+        ("I1 1 b k other -", "same"),
+        ("U1 1 a k first ~", "absorbed"),
+        ("U1 1 c k older -", "same"),
+        ("U1 1 a - - - > 2 a k second ~", "absorbed"),
+        // From a partition that has a full identity too.
+        ("U1 2 a k second long > 2 a k third ~", "absorbed"),
+    ];
+    for root in [
+        relation(1, b'f', "*id *part *aggregateid *payload *note"),
+        relation(1, b'd', "id part aggregateid payload note"),
+    ] {
+        check(root, Some(&["id", "part"]), &cases);
+    }
+}
+
+#[test]
+fn without_an_old_row_or_a_known_key_the_event_id_finds_the_row() {
+    let cases = [
+        ("I1 1 k draft", "1 k final"),
+        ("I1 2 k draft", "same"),
+        ("U1 1 k final", "absorbed"),
+    ];
+    let root = relation(1, b'f', "*id *aggregateid *payload");
+    check(root, None, &cases);
+}
+
+#[test]
+fn a_window_of_many_chunks_pauses_in_each_pass() {
+    let payload = |n: usize| "x".repeat(if n == 7 { 1_500_000 } else { 50_000 + n });
+    let inserts = (0..30).map(|n| change(&format!("I1 {n} a k {} -", payload(n))));
+    let updates = (0..30).rev().map(|n| change(&format!("U1 {n} a j ~ {n}")));
+    let sent: Vec<Sent> = inserts.chain(updates).collect();
+    let mut expected: Vec<String> = (0..30)
+        .map(|n| format!("{n} a j {} {n}", payload(n)))
+        .collect();
+    expected.resize(60, "absorbed".to_owned());
+    for spills in [false, true] {
+        let (results, pauses) = deliver(window(&relation(1, b'd', COLUMNS), None, &sent, spills));
+        assert!(results == expected);
+        assert!(pauses >= 6, "{pauses}");
+    }
+}
+
+#[test]
+fn only_an_update_that_changes_the_record_outdates_a_delivered_row() {
+    for (updates, changed_at) in [
+        (&["U1 1 a k draft -", "U1 1 a k ~ note"][..], 0),
+        (&["U1 1 a k - -"], 0),
+        (&["U1 1 a k body -", "U1 1 a k - -", "U1 1 a k body -"], 2),
+        (&["U1 1 a k body -", "U1 1 a k draft -"], 3),
+        (&["U1 1 a j ~ -"], 2),
+    ] {
+        let mut sent = vec![change("I1 1 a k draft -")];
+        sent.extend(updates.iter().copied().map(change));
+        let mut window = window(&relation(1, b'd', COLUMNS), None, &sent, false);
+        assert!(window.advance().unwrap());
+        let merged = window.merger.merged_row(&window.spool).unwrap().unwrap();
+        assert_eq!(merged.changed_at, changed_at, "{updates:?}");
+    }
 }

@@ -392,7 +392,7 @@ impl Source {
                     distance = next;
                     continue;
                 }
-                Some((Ahead::Other(_), _)) | None => break,
+                Some((Ahead::Other, _)) | None => break,
             };
             let bytes = self.bytes(range);
             spans.clear();
