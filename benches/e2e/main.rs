@@ -36,6 +36,7 @@ mod recovery;
 mod scale;
 mod shadow;
 mod sink;
+mod spill;
 mod tables;
 mod throughput;
 mod verify;
@@ -113,6 +114,9 @@ fn main() {
     }
     if options.part("bulk") {
         bulk::measure(&stage, &options);
+    }
+    if options.part("spill") {
+        spill::measure(&stage, &options);
     }
     if options.part("cluster") || options.part("changes") {
         cluster::measure(&stage, &options);

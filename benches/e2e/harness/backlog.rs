@@ -410,6 +410,32 @@ impl<'a> Backlog<'a> {
         }
     }
 
+    /// Creates `slots` slots and then runs `transaction`, which writes the `rows` events of the `workload`.
+    pub(crate) fn of_transaction(
+        stage: &'a Stage,
+        workload: &'a Workload,
+        rows: u64,
+        transaction: &str,
+        slots: usize,
+    ) -> Self {
+        stage.prepare(workload);
+        let slots = (0..slots).map(|_| stage.create_slot()).collect();
+        let mut client = stage.connect();
+        client.batch_execute(transaction).unwrap();
+        let end = "select (pg_current_wal_lsn() - '0/0')::bigint";
+        let end = client.query_one(end, &[]).unwrap().get(0);
+        client.batch_execute("checkpoint").unwrap();
+        Self {
+            stage,
+            workload,
+            rows,
+            updates: 0,
+            partitions: PARTITIONS,
+            slots,
+            end,
+        }
+    }
+
     /// See [`Stage::topic`].
     pub(crate) fn topic(&self, stem: &str) -> (String, String) {
         self.stage.topic_of(self.workload, stem, self.partitions)

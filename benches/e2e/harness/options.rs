@@ -13,6 +13,7 @@ const PARTS: &[&str] = &[
     "latency",
     "steady",
     "bulk",
+    "spill",
     "cluster",
     "changes",
     "incremental",

@@ -266,6 +266,14 @@ impl Workload {
         )
     }
 
+    /// Inserts the rows `1..=rows` in one statement.
+    pub(crate) fn insert_all(&self, rows: u64) -> String {
+        format!(
+            "insert into outbox select {} from generate_series(1, {rows}) n",
+            self.values
+        )
+    }
+
     /// Inserts row `$1`.
     pub(crate) fn insert_by_number(&self) -> String {
         format!(
