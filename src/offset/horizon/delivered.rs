@@ -24,6 +24,8 @@ pub(crate) fn event_key(table: &str, id: &[u8]) -> u64 {
 pub(crate) struct EventBatch {
     /// The [`event_key`] and the top-level transaction of each event.
     named: Vec<(u64, Xid)>,
+    /// The same for the rows that `outbox_resend` has inserted again.
+    resent: Vec<(u64, Xid)>,
     unnamed: u64,
 }
 
@@ -53,14 +55,22 @@ impl EventBatch {
         }
     }
 
+    /// A resent event that does not fit is forgotten, because a count could not tell it from its first delivery.
+    pub(crate) fn add_resent(&mut self, key: u64, xid: Xid) {
+        if self.resent.len() < CAPACITY {
+            self.resent.push((key, xid));
+        }
+    }
+
     /// Moves all events of `other` into this batch.
     pub(crate) fn append(&mut self, other: &mut Self) {
         self.named.append(&mut other.named);
+        self.resent.append(&mut other.resent);
         self.unnamed += std::mem::take(&mut other.unnamed);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.named.is_empty()
+        self.named.is_empty() && self.resent.is_empty()
     }
 }
 
@@ -103,6 +113,13 @@ impl DeliveredEvents {
         }
         self.named.extend(batch.named);
         self.unnamed = self.unnamed.map(|count| count + batch.unnamed);
+        for (key, xid) in batch.resent {
+            // It may be one of the unnamed events, whose one row would then have to account for two.
+            let is_new = self.unnamed == Some(0) && self.named.len() < CAPACITY;
+            if is_new || self.contains(key) {
+                self.named.insert(key, xid);
+            }
+        }
     }
 
     pub(crate) fn remove(&mut self, compared: &ComparedEvents) {
@@ -144,6 +161,17 @@ mod tests {
         events.add(batch(all..all + 2, Some(Xid::new(7))));
         events.remove(&compared);
         assert_eq!((events.count(), events.unnamed()), (Some(2), Some(0)));
+    }
+
+    #[test]
+    fn a_resent_event_adds_to_the_count_only_if_no_unnamed_event_can_be_the_same() {
+        for (unnamed, key, expected) in [(0, 0, 1), (0, 1, 2), (2, 0, 3), (2, 1, 3)] {
+            let mut events = DeliveredEvents::of_count(Some(unnamed));
+            let mut batch = batch(0..1, Some(Xid::new(5)));
+            batch.add_resent(key, Xid::new(6));
+            events.add(batch);
+            assert_eq!(events.count(), Some(expected), "{unnamed} {key}");
+        }
     }
 
     #[test]

@@ -26,9 +26,12 @@ impl StreamedEvents {
     }
 
     pub(super) fn on_change(&mut self, change: &Change<'_>, columns: &WitnessCollector) {
-        if let Some(key) = columns.event_key(change) {
-            self.open
-                .add(key, change.commit.map(|commit| Xid::new(commit.xid)));
+        let Some(key) = columns.event_key(change) else {
+            return;
+        };
+        match change.commit.map(|commit| Xid::new(commit.xid)) {
+            Some(xid) if columns.is_resent(change) => self.open.add_resent(key, xid),
+            xid => self.open.add(key, xid),
         }
     }
 

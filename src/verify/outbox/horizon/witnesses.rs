@@ -34,6 +34,7 @@ struct Columns {
     table: usize,
     id: usize,
     time: Option<usize>,
+    resend: Option<usize>,
 }
 
 #[derive(Default)]
@@ -103,6 +104,7 @@ impl WitnessCollector {
             table,
             id: position(found.id)?,
             time: position(found.time),
+            resend: position(Some("resend".to_owned())),
         })
     }
 
@@ -124,6 +126,14 @@ impl WitnessCollector {
         let columns = self.columns.get(&change.relation.oid)?;
         let id = change.new_text(columns.id).unwrap_or_default();
         Some(event_key(&self.tables[columns.table].label, id))
+    }
+
+    /// Whether `outbox_resend` has inserted the row, in place of one with the same id.
+    pub(crate) fn is_resent(&self, change: &Change<'_>) -> bool {
+        self.columns
+            .get(&change.relation.oid)
+            .and_then(|columns| change.new_text(columns.resend?))
+            .is_some_and(|text| text == b"t")
     }
 
     pub(crate) fn on_change(&mut self, change: &Change<'_>) {
