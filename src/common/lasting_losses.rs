@@ -22,6 +22,8 @@ pub(crate) enum LastingLoss {
     },
     /// Rows may have been deleted from a new outbox table before the waiting connector created its slot.
     DeletedBeforePublication { table: String },
+    /// An outbox has continued after a gap that may have had events without a row.
+    IncompleteGap,
     /// The changes of `table` were skipped, although it may have been a partition of `root`.
     UnknownTable { table: String, root: String },
     /// A record of `table` lacks a large value that no longer exists, and no delete may follow it.
@@ -125,6 +127,7 @@ mod tests {
             r#"{"kind":"deleted_before_publication","table":"a.b"}"#,
             r#"{"kind":"unknown_table","table":"a.b","root":"a.c"}"#,
             r#"{"kind":"vanished_value","table":"a.b"}"#,
+            r#"{"kind":"incomplete_gap"}"#,
             r#"{"kind":"lost_offset"}"#,
             r#"{"kind":"skipped_events"}"#,
             r#"{"kind":"lost_dead_letters"}"#,

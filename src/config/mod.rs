@@ -60,7 +60,7 @@ pub(crate) use source::change_events::{ChangeEvents, MigrationStrategy, Snapshot
 pub(crate) use source::column_mismatch::ColumnMismatch;
 pub(crate) use source::destination::DestinationSettings;
 pub(crate) use source::named::{Matching, NamedEntries, NamedEntry};
-pub(crate) use source::recovery::RecoveryOptions;
+pub(crate) use source::recovery::{AutomaticRecovery, RecoveryOptions};
 pub(crate) use source::replica_identity::ReplicaIdentity;
 pub(crate) use source::signals::{SnapshotRequest, table_expression};
 pub(crate) use syntax::date_pattern::DatePattern;

@@ -1,6 +1,7 @@
 //! Raises and ends the possible losses that concern a whole connector, and has the offset stored with the result.
 
 use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::lasting_losses::LastingLoss;
 use crate::common::log::{LogCode, warn};
 use crate::offset::{Ending, ExistingRowsLoss, OffsetStore, PossibleLoss};
 use crate::publish::requests::SnapshotReceipt;
@@ -21,6 +22,17 @@ pub(super) fn raise_existing_rows(store: &OffsetStore, loss: ExistingRowsLoss) {
         .possible_losses()
         .raise(PossibleLoss::ExistingRows(loss));
     store.write_requests().add();
+}
+
+/// An outbox continues after a gap, although it may lack events of that gap for this `reason`.
+pub(super) fn raise_incomplete_gap(store: &OffsetStore, reason: &str) {
+    warn!(
+        LogCode::RecoveryMayBeIncomplete,
+        "events may be lost: {reason}"
+    );
+    store
+        .possible_losses()
+        .raise_lasting(&LastingLoss::IncompleteGap);
 }
 
 pub(super) fn end(store: &OffsetStore, ending: Ending) {

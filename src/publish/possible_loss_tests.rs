@@ -54,9 +54,10 @@ const OF_CONNECTOR: [(Mode, &str, &str); 15] = [
 
 /// The kinds of `walpost_losses`, with their members.
 #[rustfmt::skip]
-const LISTED: [(Mode, &str, &str); 9] = [
+const LISTED: [(Mode, &str, &str); 10] = [
     (Mode::Outbox,       r#""unproven","incident":{"lost_log":"t"},"oids":[],"reason":"table_gone""#, "stays stays stays stays ends stays stays ends"),
     (Mode::Outbox,       r#""deleted_before_publication","table":"a.b""#,                             "stays stays stays stays stays stays stays ends"),
+    (Mode::Outbox,       r#""incomplete_gap""#,                                                       "stays stays stays stays stays stays stays ends"),
     (Mode::Outbox,       r#""unknown_table","table":"a.b","root":"a.c""#,                             "stays stays stays stays stays stays stays ends"),
     (Mode::ChangeEvents, r#""vanished_value","table":"a.b""#,                                         "stays stays stays stays stays stays stays ends"),
     (Mode::Outbox,       r#""lost_offset""#,                                                          "ends ends ends stays stays stays stays ends"),

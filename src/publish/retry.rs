@@ -83,7 +83,7 @@ pub(super) struct Situation<'a> {
     /// `errors.tolerance=all`.
     pub(super) tolerates: bool,
     pub(super) dead_letter_topic: Option<&'a str>,
-    /// `offset.gap.strategy=recover`.
+    /// The connector tries a recovery before it stops at a gap.
     pub(super) recovers_gaps: bool,
     /// A shutdown was requested.
     pub(super) is_stopping: bool,

@@ -161,12 +161,11 @@ async fn supervise(
         match monitor.drop_slot(&context.configured, &reason).await {
             DropOutcome::Dropped(failure) => {
                 context.telemetry.error(failure.class());
-                if !(context.control.keeps_running && context.configured.recovery.recovers_gaps) {
+                if !(context.control.keeps_running && context.configured.recovery.recovers_gaps()) {
                     return Err(give_up(context, failure));
                 }
                 let mut message = failure.diagnostic().detail(
-                    "The connector recovers these events from the outbox as soon as it can deliver again \
-                     (offset.gap.strategy=recover).",
+                    "The connector recovers these events from the outbox as soon as it can deliver again.",
                 );
                 message.steps.clear();
                 error!(failure.code(), message = message.as_field());
@@ -217,7 +216,7 @@ async fn run_attempts(
             // A change event has no id by which the next attempt could skip it.
             tolerates: errors.tolerate && context.connector.change_events.is_none(),
             dead_letter_topic: errors.letters_in_use().map(|letters| &*letters.topic),
-            recovers_gaps: context.configured.recovery.recovers_gaps,
+            recovers_gaps: context.configured.recovery.recovers_gaps(),
             is_stopping: context.control.stop.is_cancelled(),
             aborted,
             stored: learned.stored,

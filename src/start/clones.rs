@@ -34,7 +34,8 @@ pub(super) fn reject_clone(
     let message = Diagnostic::new(format!("the server may be a clone: {sign}"))
         .detail(
             "A recovery on a clone would publish to the original's topics, and overwrite its offset. Give the \
-             connector of a clone its own name, slot and topics.",
+             connector of a clone its own name, slot and topics. Continue only if this server has replaced the \
+             original.",
         )
         .detail(format!("The reason for the recovery: {}.", recovery.reason))
         .step(Step::walpost(

@@ -50,7 +50,7 @@ pub(super) struct Findings {
 pub(crate) struct StartupFacts {
     pub(super) mode: Mode,
     /// The configuration lets a recovery compare rows with Kafka.
-    is_comparable: bool,
+    pub(super) is_comparable: bool,
     pub(crate) lineage: Lineage,
 
     // From that offset, as `position` has corrected it.

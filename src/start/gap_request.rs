@@ -59,7 +59,8 @@ pub(crate) struct GapRequest {
     pub(crate) force: bool,
     /// What to advise if the tables may lack events of the gap.
     pub(crate) if_rows_are_gone: NextStep,
-    /// The connector has planned the recovery itself, and so can take the step that delivers the slot's events.
+    /// The connector has planned the recovery itself. So it can take the step that delivers the slot's events, and
+    /// it continues with a possible loss if a stop could lose further events.
     pub(crate) is_automatic: bool,
 }
 

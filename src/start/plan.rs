@@ -5,7 +5,7 @@ use super::decision::{Decision, Policy, SlotFate};
 use super::existing_rows::loss_if_rows_exist;
 use super::probes::{Answers, Probe};
 use super::rows_before_slot::{self, RowsBeforeSlot, slot_without_offset};
-use super::{RecoverOptions, Recovery, StartupFacts};
+use super::{GapRequest, RecoverOptions, Recovery, StartupFacts};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     pub(crate) gap: Option<LogCode>,
     /// The start passes a gap in change events, so their topics may lack deletes.
     pub(crate) raises_gap_loss: bool,
+    /// The gap of an outbox that the snapshot passes. The snapshot lacks the rows that were deleted from it.
+    pub(crate) snapshot_gap: Option<Box<GapRequest>>,
     /// The snapshot is the first one of change events whose slot has no offset.
     pub(crate) fills_topics: bool,
     /// A new reason why Kafka may lack the existing rows.
@@ -163,8 +165,11 @@ pub(crate) fn plan(
     };
 
     let gap = facts.gap(policy).ok().and_then(|(gap, _)| gap);
-    let raises_gap_loss = may_lack_deletes
-        || (facts.mode == Mode::ChangeEvents && passes_gap(facts, &decision, gap.is_some()));
+    let passes_gap = passes_gap(facts, &decision, gap.is_some());
+    let raises_gap_loss = may_lack_deletes || (facts.mode == Mode::ChangeEvents && passes_gap);
+    let takes_snapshot = recovery.is_none() && matches!(decision, Decision::SnapshotAgain { .. });
+    let snapshot_gap = (facts.mode == Mode::Outbox && passes_gap && takes_snapshot)
+        .then(|| Box::new(Recovery::gap_of_snapshot(facts, gap.as_ref())));
     let start = match recovery {
         Some(recovery) => Start::Recover(Box::new(recovery)),
         None => Start::Decided(decision),
@@ -175,6 +180,7 @@ pub(crate) fn plan(
     };
     Ok(Plan {
         raises_gap_loss,
+        snapshot_gap,
         fills_topics,
         // An unfinished snapshot is repeated whatever has become of its slot.
         gap: gap

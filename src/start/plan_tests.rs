@@ -109,12 +109,15 @@ pub(in crate::start) fn connector(extra: &[(&str, &str)]) -> SourceConnector {
     source_from_pairs("c", common.iter().chain(extra).map(pair).collect(), &worker).unwrap()
 }
 
+const DEFAULT_OUTBOX: (&str, &str) = ("change.events", "false");
+
 /// Every combination of the settings that decide about a gap.
 fn connectors() -> Vec<SourceConnector> {
     use OffsetMismatch::{NoValidation, Stop, TrustGreaterLsn, TrustOffset, TrustSlot};
     use SnapshotMode::{Always, Initial, InitialOnly, NoData, WhenNeeded};
     let mut all = Vec::new();
     for kind in [
+        DEFAULT_OUTBOX,
         ("offset.gap.strategy", "stop"),
         ("offset.gap.strategy", "recover"),
         ("change.events", "true"),
@@ -128,6 +131,10 @@ fn connectors() -> Vec<SourceConnector> {
                 for mismatch in [NoValidation, Stop, TrustGreaterLsn, TrustOffset, TrustSlot] {
                     connector.snapshot.mode = mode;
                     connector.offset_mismatch = mismatch;
+                    // `when_needed` turns the default recovery off.
+                    if kind == DEFAULT_OUTBOX && mode == WhenNeeded {
+                        continue;
+                    }
                     all.push(connector.clone());
                 }
             }
@@ -517,7 +524,8 @@ fn an_intact_slot_raises_no_warning_and_only_a_recovery_needs_probes() {
         &HARMLESS,
         |case, plan, asked| {
             let request = case.request;
-            let may_recover = request.command.is_some() || request.connector.recovery.recovers_gaps;
+            let may_recover =
+                request.command.is_some() || request.connector.recovery.requires_recovery();
             !matches!(plan.start, Start::Decided(Decision::Stop(_)))
                 && !plan.raises_gap_loss
                 && plan.existing_rows_loss.is_none()
@@ -615,6 +623,31 @@ fn an_automatic_recovery_stops_on_a_server_that_may_be_a_clone() {
         let command = Request::dry_run(&connector, Some(RecoverOptions::default()));
         assert!(plan(&facts, &command, &answers).is_ok(), "{past:?}");
     }
+}
+
+#[test]
+fn the_default_recovery_replaces_only_stops() {
+    let incidents = [&HARMLESS[..], &GAPS].concat();
+    assert_plans(&HISTORIES, &WRITERS, &incidents, |case, plan, _| {
+        let request = case.request;
+        if request.command.is_some() || request.connector.recovery.requires_recovery() {
+            return true;
+        }
+        let mut stopping = request.connector.clone();
+        stopping.recovery.automatic = crate::config::AutomaticRecovery::Never;
+        let request = Request {
+            connector: &stopping,
+            policy: request.policy.clone(),
+            ..*request
+        };
+        let without_recovery = Case {
+            request: &request,
+            ..*case
+        };
+        let start = without_recovery.plan().0.unwrap().start;
+        !matches!(plan.start, Start::Recover(_))
+            || matches!(start, Start::Decided(Decision::Stop(_)))
+    });
 }
 
 #[test]

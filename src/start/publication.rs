@@ -103,7 +103,7 @@ pub(super) async fn needs_probe(
         return Ok(true);
     }
     // No automatic recovery starts from an offset that does not record the delivered rows.
-    if !connector.recovery.recovers_gaps || horizon.samples.is_empty() {
+    if !connector.recovery.requires_recovery() || horizon.samples.is_empty() {
         return Ok(false);
     }
     let name = &connector.publication.name;

@@ -5,7 +5,7 @@ use super::decision::{Decision, SlotFate};
 use super::plan::{NoPlan, Request};
 use super::probes::Answers;
 use super::{GapRequest, SlotContent, SlotStart, StartupFacts, WalHistory, rows_before_slot};
-use crate::common::diagnostic::Step;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -64,6 +64,8 @@ pub(crate) struct Recovery {
     /// Where streaming resumes after the recovery if the slot delivers its own events. With `None`, it starts at
     /// the position of the recovery's snapshot.
     pub(crate) resume: Option<(ResumePoint, Option<Partial>)>,
+    /// The stop at the gap, which remains if the default recovery lacks a requirement.
+    stop: Option<(LogCode, Diagnostic)>,
     mark: Option<RecoveryMark>,
     /// The recovery publishes the remaining rows of an unfinished snapshot.
     completes_snapshot: bool,
@@ -82,6 +84,12 @@ impl Recovery {
         if let Some(recovery) = &mut recovery {
             recovery.request.if_rows_are_gone = recovery.step_if_rows_are_gone(decision);
             recovery.request.is_automatic = request.command.is_none();
+            if let Decision::Stop(stop) = decision
+                && request.command.is_none()
+                && !request.connector.recovery.requires_recovery()
+            {
+                recovery.stop = Some((stop.code(), stop.diagnostic()));
+            }
             if request.command.is_none() && recovery.mark.is_some() && facts.offset().is_some() {
                 reject_clone(recovery, facts, request.connector, answers)?;
             }
@@ -128,9 +136,12 @@ impl Recovery {
         let is_automatic = if lacks_offset {
             rows_before_slot::recovers_automatically(connector)
         } else {
-            connector.recovery.recovers_gaps && !snapshots_anyway && facts.offset().is_some()
+            connector.recovery.recovers_gaps() && !snapshots_anyway && facts.offset().is_some()
         };
-        if command.is_none() && !(is_automatic && verify().is_ok()) {
+        let is_required = connector.recovery.requires_recovery();
+        let would_stop = matches!(decision, Decision::Stop(stop) if stop.class() == Class::Gap);
+        let applies = is_required || (would_stop && facts.is_comparable);
+        if command.is_none() && !(is_automatic && applies && verify().is_ok()) {
             return Ok(None);
         }
         let (gap, slot) = facts.gap(policy)?;
@@ -175,7 +186,7 @@ impl Recovery {
                 };
                 match (command, decision) {
                     (Some(_), _) => Ok(Some(recovery)),
-                    (None, Decision::Stop(_)) if facts.previous_slot.is_none() => {
+                    (None, Decision::Stop(_)) if is_required && facts.previous_slot.is_none() => {
                         let message = gap
                             .describe(&policy.slot, facts.server.wal_position, at)
                             .detail(format!(
@@ -226,6 +237,31 @@ impl Recovery {
         }
     }
 
+    /// What is known about the gap that a snapshot passes instead of a recovery.
+    pub(super) fn gap_of_snapshot(facts: &StartupFacts, gap: Option<&Gap>) -> GapRequest {
+        let mut recovery = Self::new(facts, SlotFate::Create, RecoverOptions::default());
+        if let Some(gap) = gap {
+            recovery.set_gap(gap, facts);
+        }
+        GapRequest {
+            slot: SlotContent::Nothing,
+            is_automatic: true,
+            ..recovery.request
+        }
+    }
+
+    /// Turns a requirement that the default recovery lacks into the stop at the gap.
+    pub(crate) fn stop_if_unmet(&self, failure: Failure) -> Failure {
+        match &self.stop {
+            Some((code, stop)) if failure.class() == Class::Config => {
+                Failure::of(Class::Gap, stop.clone())
+                    .caused_by(failure.diagnostic())
+                    .coded(*code)
+            }
+            _ => failure,
+        }
+    }
+
     pub(crate) fn log_warning(&self) {
         if self.completes_snapshot {
             warn!(
@@ -261,6 +297,7 @@ impl Recovery {
             slot,
             previous_slot: facts.previous_slot.clone(),
             resume: None,
+            stop: None,
             mark: None,
             completes_snapshot: false,
         }

@@ -71,7 +71,7 @@ pub(super) fn is_gap(decision: &Decision) -> bool {
 
 /// A recovery would also publish the rows that `snapshot.select.statement.overrides` leaves out.
 pub(super) fn recovers_automatically(connector: &SourceConnector) -> bool {
-    connector.recovery.recovers_gaps && connector.snapshot.select_overrides.is_empty()
+    connector.recovery.recovers_gaps() && connector.snapshot.select_overrides.is_empty()
 }
 
 fn gap(connector: &SourceConnector) -> Failure {

@@ -197,13 +197,13 @@ fn dropped_slot(shop: &mut Shop, mut walpost: Walpost) -> Walpost {
         "  walpost stopped; {} orders committed; then the slot was dropped, and their WAL with it",
         thousands(GAP as usize)
     );
-    shop.run_connector().expect_exit(3, &["is gone"]);
-    println!("  `walpost run` detects the gap and exits with code 3");
-    println!("  `walpost recover` compares the outbox with Kafka:");
-    for line in shop.command(&["recover"]).lines() {
+    println!("  `walpost recover --dry-run` compares the outbox with Kafka:");
+    for line in shop.command(&["recover", "--dry-run"]).lines() {
         println!("    {line}");
     }
-    let walpost = shop.start_walpost();
+    let mut walpost = shop.start_walpost();
+    walpost.wait_code("recovery_completed");
+    println!("  `walpost run` detects the gap, and publishes those rows without an operator");
     let after = consumer::read(&shop.bootstrap(), &[TOPIC]);
     let proof = Proof::of(&after, proof::distinct(&before) + GAP as usize, 0);
     assert!(proof.holds(), "{proof}");
@@ -212,7 +212,6 @@ fn dropped_slot(shop: &mut Shop, mut walpost: Walpost) -> Walpost {
         "  {} more records in Kafka: none missing, no duplicates, each key in order",
         thousands(GAP as usize)
     );
-    println!("  with offset.gap.strategy=recover, walpost does this without an operator");
     walpost
 }
 

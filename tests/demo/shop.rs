@@ -105,7 +105,7 @@ impl Shop {
         walpost
     }
 
-    pub(super) fn run_connector(&self) -> Walpost {
+    fn run_connector(&self) -> Walpost {
         self.run(self.connector.clone()).allowing_any_warning()
     }
 

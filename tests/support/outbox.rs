@@ -45,6 +45,12 @@ impl Outbox {
         self
     }
 
+    /// With the default of `offset.gap.strategy`, as a file from Debezium has it.
+    pub(crate) fn plain(mut self) -> Self {
+        self.connector = self.connector.without("offset.gap.strategy");
+        self
+    }
+
     pub(crate) fn topic(&self) -> String {
         self.scene.topic("order")
     }

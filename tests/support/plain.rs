@@ -27,6 +27,8 @@ pub(crate) fn plain(program: impl AsRef<OsStr>) -> Command {
         ("AWS_CONFIG_FILE", "/dev/null"),
         ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
     ]);
+    // A recovery would otherwise wait 11 s for deletes that the server's statistics have yet to count.
+    command.env("WALPOST_SKIP_STATISTICS_WAIT", "true");
     for name in KEPT {
         if let Some(value) = std::env::var_os(name) {
             command.env(name, value);

@@ -102,6 +102,11 @@ pub(crate) async fn recover(
         advice.diagnostic(deleted_rows_warning().detail("Dismiss it once the connector streams."));
         advice.alternative(&dismissal(config));
     }
+    if let Some(reason) = &recovered.possible_loss {
+        let warning = Diagnostic::new(format!("events may be lost: {reason}"))
+            .detail("After the recovery, the status warns of that until you dismiss the warning.");
+        advice.diagnostic(warning);
+    }
     if let Some(slot) = &recovered.previous_slot {
         advice.diagnostic(crate::start::slot_owner::left_behind(slot));
     }

@@ -180,6 +180,10 @@ impl Step {
         self
     }
 
+    pub(crate) fn is_manual(&self) -> bool {
+        self.is_manual
+    }
+
     /// Fills in the connector's files, unless the command has its files already.
     pub(crate) fn complete(&mut self, files: &ConnectorFiles) {
         if let Some(command) = self.incomplete.take() {

@@ -5,7 +5,7 @@ use crate::config::connector::is_debezium;
 use crate::config::problem::Findings;
 use crate::config::properties::{CONNECTOR, FRAMEWORK, OWN};
 use crate::config::settings::Settings;
-use crate::config::source::recovery::sets_verify_interval;
+use crate::config::source::recovery::{AutomaticRecovery, sets_verify_interval};
 use crate::config::validated::SourceConnector;
 
 const NO_ID: &str = "change events have no event id";
@@ -28,7 +28,7 @@ pub(in crate::config) fn reject(settings: &Settings, findings: &mut Findings) {
         }
     };
     let compares = format!("{NO_ID}, so rows cannot be compared with Kafka");
-    let recovers = own.choice("offset.gap.strategy") == "recover";
+    let recovers = AutomaticRecovery::is_required(settings);
     reject("offset.gap.strategy", recovers, &compares);
     let verifies = sets_verify_interval(settings) && !own.millis("verify.interval.ms").is_zero();
     reject("verify.interval.ms", verifies, &compares);

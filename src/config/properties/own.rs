@@ -141,9 +141,10 @@ pub(in super::super) static OWN: Family = Family {
         works(
             "offset.gap.strategy",
             Kind::Choice(&["stop", "recover"]),
-            "stop",
-            "What a source does when its slot can no longer provide every event: exit with code 3, or \
-             [publish the rows that Kafka lacks](recovery.md) and continue. Change events reject `recover`.",
+            "recover",
+            "What an outbox connector does when its slot can no longer provide every event: exit with code 3, or \
+             [publish the rows that Kafka lacks](recovery.md) and continue. If the property is not set, a recovery \
+             [only replaces that exit](recovery-reference.md#automatic-recovery). Change events reject `recover`.",
         ),
         works(
             "verify.interval.ms",

@@ -4,17 +4,49 @@ use std::time::Duration;
 
 use super::marking;
 use crate::common::hash::fnv1a;
-use crate::config::properties::OWN;
+use crate::config::properties::{CONNECTOR, OWN};
 use crate::config::settings::Settings;
 use crate::config::syntax::statement::Statement;
 use crate::config::{ChangeEvents, Host};
 
 const VERIFY_INTERVAL: &str = "verify.interval.ms";
+const GAP_STRATEGY: &str = "offset.gap.strategy";
+
+/// When a connector recovers without an operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AutomaticRecovery {
+    Never,
+    /// The default of an outbox. It only replaces the stop at a gap, so it cannot stop a connector that would
+    /// stream. If a requirement is unmet, that stop remains.
+    InsteadOfStop,
+    /// `offset.gap.strategy=recover`. It also replaces a snapshot or a skip, and covers tables that were published
+    /// late. An unmet requirement is an error.
+    Required,
+}
+
+impl AutomaticRecovery {
+    pub(in crate::config) fn is_required(settings: &Settings) -> bool {
+        is_set(settings, GAP_STRATEGY) && settings.view("", &OWN).choice(GAP_STRATEGY) == "recover"
+    }
+
+    fn read(settings: &Settings) -> Self {
+        let snapshots_gaps = settings.view("", &CONNECTOR).choice("snapshot.mode") == "when_needed";
+        if Self::is_required(settings) {
+            Self::Required
+        } else if is_set(settings, GAP_STRATEGY)
+            || ChangeEvents::is_enabled(settings)
+            || snapshots_gaps
+        {
+            Self::Never
+        } else {
+            Self::InsteadOfStop
+        }
+    }
+}
 
 #[derive(Debug, Clone)]
 pub(crate) struct RecoveryOptions {
-    /// `offset.gap.strategy` is `recover`.
-    pub(crate) recovers_gaps: bool,
+    pub(crate) automatic: AutomaticRecovery,
     pub(crate) verify_interval: Option<Duration>,
     /// The connector is an outbox without `verify.interval.ms`, so an unmet requirement only turns verification off.
     pub(crate) verifies_by_default: bool,
@@ -39,7 +71,7 @@ impl RecoveryOptions {
         let is_outbox = !ChangeEvents::is_enabled(settings);
         let interval = own.millis(VERIFY_INTERVAL);
         Self {
-            recovers_gaps: own.choice("offset.gap.strategy") == "recover",
+            automatic: AutomaticRecovery::read(settings),
             verify_interval: (is_outbox && !interval.is_zero()).then_some(interval),
             verifies_by_default: is_outbox && !sets_verify_interval(settings),
             routing_checksum: routing_checksum(settings),
@@ -52,6 +84,16 @@ impl RecoveryOptions {
             mark_statement: marking::statement(&own).unwrap_or_default(),
             unsent_condition: marking::unsent_condition(&own).unwrap_or_default(),
         }
+    }
+
+    /// Whether the connector tries a recovery before it stops at a gap.
+    pub(crate) fn recovers_gaps(&self) -> bool {
+        self.automatic != AutomaticRecovery::Never
+    }
+
+    /// Whether `offset.gap.strategy` is set, and asks for recovery.
+    pub(crate) fn requires_recovery(&self) -> bool {
+        self.automatic == AutomaticRecovery::Required
     }
 
     /// Whether `mark.sent.statement` deletes the delivered rows.
@@ -68,13 +110,17 @@ impl RecoveryOptions {
 
     /// Whether `run` must be able to read the connector's topics.
     pub(crate) fn reads_topics(&self) -> bool {
-        self.recovers_gaps || self.requires_verification() || self.mark_statement.is_some()
+        self.requires_recovery() || self.requires_verification() || self.mark_statement.is_some()
     }
 }
 
 pub(in crate::config) fn sets_verify_interval(settings: &Settings) -> bool {
+    is_set(settings, VERIFY_INTERVAL)
+}
+
+fn is_set(settings: &Settings, property: &str) -> bool {
     settings
-        .get(VERIFY_INTERVAL)
+        .get(property)
         .is_some_and(|value| !value.trim().is_empty())
 }
 
@@ -145,6 +191,25 @@ mod tests {
             let options = RecoveryOptions::read(&settings, &[]);
             assert_eq!(options.verify_interval, seconds.map(Duration::from_secs));
             assert_eq!(options.reads_topics(), is_required, "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn an_outbox_recovers_by_default_unless_it_asks_for_a_snapshot() {
+        use AutomaticRecovery::{InsteadOfStop, Never, Required};
+        let when_needed = ("snapshot.mode", "when_needed");
+        for (properties, expected) in [
+            (&[][..], InsteadOfStop),
+            (&[(GAP_STRATEGY, "stop")], Never),
+            (&[("change.events", "true")], Never),
+            (&[when_needed], Never),
+            (&[when_needed, (GAP_STRATEGY, "recover")], Required),
+        ] {
+            let mut settings = Settings::new("test");
+            for &(name, value) in properties {
+                settings.put(Setting::plain("test", name.to_owned(), value.to_owned()));
+            }
+            assert_eq!(AutomaticRecovery::read(&settings), expected);
         }
     }
 

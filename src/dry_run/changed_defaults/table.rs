@@ -197,6 +197,20 @@ pub(super) static CHANGED_DEFAULTS: &[ChangedDefault] = &[
         ..OF_DEBEZIUM_AND_0_9
     },
     ChangedDefault {
+        now: "an outbox recovers by itself after a lost slot",
+        before: "stops",
+        changed_in: Some(Release {
+            major: 0,
+            minor: 11,
+        }),
+        lines: Lines::OfConnector(&[("offset.gap.strategy", "stop")]),
+        cases: |facts| {
+            let recovers = facts.connector.recovery.recovers_gaps();
+            whole_connector_if(recovers && facts.outboxes().next().is_some())
+        },
+        ..OF_0_9
+    },
+    ChangedDefault {
         now: "an event is poison if a value cannot be converted",
         before: "publishes null instead of that value",
         lines: LOSSY_CONVERSION,

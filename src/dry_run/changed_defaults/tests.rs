@@ -12,6 +12,7 @@ const JSON: (&str, &str) = (
 const NO_SCHEMA: (&str, &str) = ("value.converter.schemas.enable", "false");
 const EXPAND: (&str, &str) = ("transforms.outbox.table.expand.json.payload", "true");
 const UNVERIFIED: (&str, &str) = ("verify.interval.ms", "0");
+const STOPS: (&str, &str) = ("offset.gap.strategy", "stop");
 const CHANGES: (&str, &str) = ("change.events", "true");
 
 /// What distinguishes the one table of a test, and its publication.
@@ -49,6 +50,7 @@ fn lines(predecessor: Predecessor, properties: &[(&str, &str)], shape: Shape) ->
     if !properties.contains(&CHANGES) {
         properties.push(("transforms", "outbox"));
         properties.push(("transforms.outbox.type", "EventRouter"));
+        properties.push(STOPS);
     }
     notices(predecessor, &SourceConnector::for_test(&properties), shape)
         .into_iter()
@@ -80,6 +82,21 @@ fn the_predecessor_decides_which_defaults_have_changed() {
     expect(&[], plain, &["verify.interval.ms=0"]);
     let current = Release::parse(env!("CARGO_PKG_VERSION"));
     assert_eq!(Predecessor::Walpost(current).changed_defaults().count(), 0);
+}
+
+#[test]
+fn the_previous_release_has_stopped_at_a_gap() {
+    let previous = Predecessor::Walpost(Release::parse("0.10.0"));
+    let advises_stop = |properties: &[(&str, &str)]| {
+        let connector = SourceConnector::for_test(properties);
+        notices(previous, &connector, Shape::default())
+            .into_iter()
+            .flat_map(|notice| notice.steps)
+            .any(|step| step.text == "offset.gap.strategy=stop")
+    };
+    assert!(advises_stop(&[]));
+    assert!(!advises_stop(&[("offset.gap.strategy", "recover")]));
+    assert!(!advises_stop(&[("snapshot.mode", "when_needed")]));
 }
 
 #[test]
@@ -140,12 +157,16 @@ fn an_option_of_the_default_router_comes_with_its_declaration() {
         with_default: "payload",
         ..Shape::default()
     };
-    let found = notices(UPGRADE, &SourceConnector::for_test(&[UNVERIFIED]), shape);
-    let mut edited = vec![UNVERIFIED];
+    let found = notices(
+        UPGRADE,
+        &SourceConnector::for_test(&[UNVERIFIED, STOPS]),
+        shape,
+    );
+    let mut edited = vec![UNVERIFIED, STOPS];
     for step in &found[0].steps {
         edited.push(step.text.split_once('=').unwrap());
     }
-    assert_eq!(edited.len(), 4);
+    assert_eq!(edited.len(), 5);
     assert!(notices(UPGRADE, &SourceConnector::for_test(&edited), shape).is_empty());
 }
 

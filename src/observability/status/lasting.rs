@@ -69,6 +69,7 @@ fn concern(loss: &LastingLoss) -> Option<Concern> {
                 .to_owned(),
         ),
         LastingLoss::Unproven { .. }
+        | LastingLoss::IncompleteGap
         | LastingLoss::Unknown(_)
         | LastingLoss::SkippedEvents
         | LastingLoss::LostDeadLetters => return None,
@@ -89,6 +90,17 @@ pub(in crate::observability) fn report(entry: &LossEntry) -> Option<PossibleLoss
             why_not: Some(explain(reason)),
             ..PossibleLossReport::stored(
                 &describe_incident(incident, *has_column_list),
+                entry.since_ms,
+            )
+        }),
+        LastingLoss::IncompleteGap => Some(PossibleLossReport {
+            is_clearable: false,
+            why_not: Some(
+                "rows of that time may have been deleted, and logical messages have no row"
+                    .to_owned(),
+            ),
+            ..PossibleLossReport::stored(
+                "the connector has continued after a gap in its slot",
                 entry.since_ms,
             )
         }),

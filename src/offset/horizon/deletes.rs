@@ -1,5 +1,5 @@
-//! The deletes that no cleanup explains. Once a cleanup has removed a table's witness, only their number shows
-//! that nothing else has deleted rows of a gap.
+//! The deletes that no cleanup explains. A witness shows only deletes that begin with the oldest rows, so only their
+//! number shows that nothing else has deleted rows of a gap.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use super::{Horizon, XminSample};
 /// With more, the offset keeps its older statistics.
 const TABLES_KEPT: usize = 200;
 
-/// The numbers of deleted rows in the Postgres statistics, for the outbox tables that the job in
-/// `sql/cleanup.sql` cleans up.
+/// The numbers of deleted rows in the Postgres statistics, for the connector's outbox tables. Offsets of
+/// 0.10.0 and earlier cover only the tables that `sql/cleanup.sql` cleans up.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeleteStatistics {
     /// When the server's statistics were last reset, which a crash also does. Each server has its own value.
     pub(crate) reset_us: i64,
-    /// The number of deleted rows in all outbox tables that have a cleanup.
+    /// The number of deleted rows in all those tables.
     pub(crate) total: u64,
     /// By table OID: the deleted rows less those that the cleanup has recorded, unless that is 0.
     pub(crate) unexplained: BTreeMap<u32, i64>,
@@ -36,9 +36,45 @@ impl DeleteStatistics {
     pub(crate) fn unexplained_of(&self, table: u32) -> i64 {
         self.unexplained.get(&table).copied().unwrap_or(0)
     }
+
+    fn has_unexplained(&self) -> bool {
+        self.unexplained.values().any(|count| *count > 0)
+    }
+
+    /// How many deletes the cleanups have recorded. Unlike the statistics, that number is never reset.
+    fn recorded(&self) -> i64 {
+        self.total.cast_signed() - self.unexplained.values().sum::<i64>()
+    }
 }
 
 impl Horizon {
+    /// Whether deletes that no cleanup explains may have followed the offset, given the statistics of `now`. If those
+    /// do not reach back to the offset, such deletes are assumed to have continued.
+    pub(crate) fn may_precede_deletes(
+        &self,
+        now: Option<&DeleteStatistics>,
+        has_same_wal: bool,
+    ) -> bool {
+        let none = DeleteStatistics::default();
+        let before = self
+            .deletes
+            .as_ref()
+            .map_or(&none, |earlier| &earlier.statistics);
+        let Some(now) = now else {
+            return before.has_unexplained();
+        };
+        if now.reset_us != before.reset_us {
+            let recorded_since = (now.recorded() - before.recorded()).max(0);
+            return before.has_unexplained() || now.total.cast_signed() > recorded_since;
+        }
+        let has_risen = now
+            .unexplained
+            .keys()
+            .chain(before.unexplained.keys())
+            .any(|table| now.unexplained_of(*table) > before.unexplained_of(*table));
+        has_risen || (!has_same_wal && before.has_unexplained())
+    }
+
     /// The stored statistics of deleted outbox rows, if they date from the LSN of `sample` or
     /// earlier, so that those deletes cannot have removed a row that was committed later.
     pub(crate) fn deletes_before(&self, sample: XminSample) -> Option<&DeleteStatistics> {
@@ -82,6 +118,39 @@ impl Horizon {
 mod tests {
     use super::super::tests::at_second;
     use super::*;
+
+    #[test]
+    fn deletes_count_since_the_offset_and_earlier_ones_only_if_the_statistics_were_lost() {
+        // Each side has the time of the reset, the counted deletes, and those that the cleanup has recorded.
+        let statistics = |(reset_us, total, recorded): (i64, u64, i64)| DeleteStatistics {
+            reset_us,
+            total,
+            unexplained: [(7, total.cast_signed() - recorded)].into(),
+        };
+        for (before, now, has_same_wal, expected) in [
+            ((1, 0, 0), Some((1, 0, 0)), true, false),
+            ((1, 0, 0), Some((1, 1, 0)), true, true),
+            ((1, 5, 0), Some((1, 5, 0)), true, false),
+            ((1, 5, 4), Some((1, 9, 8)), true, false),
+            ((1, 5, 4), Some((1, 10, 8)), true, true),
+            // A restored disk has older statistics.
+            ((1, 5, 0), Some((1, 5, 0)), false, true),
+            ((1, 5, 5), Some((1, 3, 3)), false, false),
+            // A crash or a failover.
+            ((1, 5, 0), Some((2, 0, 0)), true, true),
+            ((1, 5, 5), Some((2, 0, 5)), true, false),
+            ((1, 5, 5), Some((2, 2, 7)), true, false),
+            ((1, 5, 5), Some((2, 3, 7)), true, true),
+            // A standby.
+            ((1, 5, 5), None, true, false),
+            ((1, 5, 4), None, true, true),
+        ] {
+            let mut horizon = Horizon::default();
+            horizon.add_deletes(1, statistics(before));
+            let found = horizon.may_precede_deletes(now.map(statistics).as_ref(), has_same_wal);
+            assert_eq!(found, expected, "{before:?} {now:?} {has_same_wal}");
+        }
+    }
 
     #[test]
     fn a_lower_count_is_taken_only_after_a_reset_or_a_dropped_partition() {

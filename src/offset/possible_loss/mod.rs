@@ -106,6 +106,7 @@ impl LossState {
             LossKind::Unknown
             | LossKind::Listed(
                 LastingLoss::DeletedBeforePublication { .. }
+                | LastingLoss::IncompleteGap
                 | LastingLoss::UnknownTable { .. }
                 | LastingLoss::VanishedValue { .. }
                 | LastingLoss::LostDeadLetters

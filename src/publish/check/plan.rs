@@ -6,7 +6,7 @@ use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::{Failure, Restart};
 use crate::common::lsn::Lsn;
 use crate::common::text::counted;
-use crate::config::SourceConnector;
+use crate::config::{AutomaticRecovery, SourceConnector};
 use crate::offset::{Gap, OffsetStore, Ownership, Partial};
 use crate::postgres::Session;
 use crate::publish::partitioning::verify_partitioner;
@@ -16,6 +16,7 @@ use crate::start::{
     Decision, Policy, Request, SlotAction, SlotFate, Start, StartupFacts, known_in,
 };
 use crate::verify::outbox::RowState;
+use crate::verify::outbox::recovery::find_loss_of_snapshot;
 
 const HAS_GAP: &str = "the slot has a gap to recover first";
 
@@ -89,7 +90,7 @@ pub(super) async fn check_plan(
         );
         checks.warn(Subject::Startup, warning);
         let mut without_recovery = connector.clone();
-        without_recovery.recovery.recovers_gaps = false;
+        without_recovery.recovery.automatic = AutomaticRecovery::Never;
         decided = Box::pin(decide(&without_recovery, session, &facts, checks)).await;
     }
     match decided {
@@ -122,6 +123,7 @@ async fn decide(
             let reason = recovery.reason.clone();
             let recovered = recovery.dry_run(session, &late_tables).await?;
             let outcome = recovery_outcome(connector, &reason, &recovered)?;
+            warn_of_loss(checks, recovered.possible_loss);
             let sources = EventSources::of(&facts.decide(&request.policy), facts);
             // The recovery takes the place of any snapshot.
             let sources = sources.map(|sources| EventSources {
@@ -138,6 +140,10 @@ async fn decide(
         .or(facts.stored_existing_rows_loss())
     {
         checks.warn(Subject::Startup, loss.warning());
+    }
+    if let Some(gap) = &plan.snapshot_gap {
+        let loss = Box::pin(find_loss_of_snapshot(session, connector, gap, None)).await?;
+        warn_of_loss(checks, loss);
     }
     let sources = EventSources::of(&decision, facts);
     let text = match decision {
@@ -166,6 +172,13 @@ async fn decide(
         Decision::Done => "nothing left to do in snapshot.mode=initial_only".to_owned(),
     };
     Ok((Outcome::Passed(text), sources))
+}
+
+fn warn_of_loss(checks: &mut Checks, reason: Option<String>) {
+    if let Some(reason) = reason {
+        let text = format!("a start would leave a possible loss in the status: {reason}");
+        checks.warn(Subject::Startup, text);
+    }
 }
 
 fn recovery_outcome(

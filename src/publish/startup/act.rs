@@ -5,13 +5,14 @@
 
 use std::ops::ControlFlow;
 
+use tokio::time::Instant;
 use tracing::info;
 
 use super::close_gap::PendingRecovery;
 use super::open_stream::{StreamOrigin, read_slot};
 use super::snapshot::TableView;
 use super::table_wait::{self, deleted_rows};
-use super::{Prepared, catch_up, slot_creation, slot_replay, snapshot, source_time};
+use super::{Prepared, catch_up, slot_creation, slot_replay, snapshot, snapshot_gap, source_time};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -27,7 +28,7 @@ use crate::publish::pipeline::dead_letters::ReadFrom;
 use crate::publish::tasks::publication;
 use crate::publish::{Recovered, possible_loss};
 use crate::source::{Replication, ReplicationSlot, check_snapshot};
-use crate::start::{Decision, Plan, SlotAction, SlotFate, Start};
+use crate::start::{Decision, GapRequest, Plan, SlotAction, SlotFate, Start};
 use crate::verify::outbox::begin_with_snapshot;
 
 /// What follows once the publication and the slot exist.
@@ -113,7 +114,16 @@ pub(super) async fn set_up(
             } else {
                 log_repeated_snapshot(context, reason, slot, plan.gap);
             }
-            Next::Snapshot(PendingSnapshot::set_up(context, ready, plan.slot).await?)
+            // The snapshot's first offset replaces the evidence, so it must have the result.
+            let mut gap = plan.snapshot_gap;
+            if let Some(request) = &gap
+                && snapshot_gap::raise_loss(ready, request, None).await?
+            {
+                gap = None;
+            }
+            let mut pending = PendingSnapshot::set_up(context, ready, plan.slot).await?;
+            pending.unsettled_gap = gap.map(|gap| (gap, Instant::now()));
+            Next::Snapshot(pending)
         }
         Start::Decided(Decision::Adopt { at }) => {
             info!(
@@ -287,6 +297,8 @@ pub(super) struct PendingSnapshot {
     /// See [`snapshot::take`].
     time_us: Option<i64>,
     withheld: Vec<u32>,
+    /// A gap of an outbox whose last deletes the statistics may not have counted yet, and when it has ended.
+    unsettled_gap: Option<(Box<GapRequest>, Instant)>,
     permit: SessionPermit,
 }
 
@@ -354,6 +366,7 @@ impl PendingSnapshot {
             at,
             time_us,
             withheld,
+            unsettled_gap: None,
             permit,
         })
     }
@@ -402,6 +415,9 @@ impl PendingSnapshot {
         if context.connector.snapshot.mode == SnapshotMode::InitialOnly {
             info!("the snapshot is complete; stopping (snapshot.mode=initial_only)");
             return Ok(ControlFlow::Break(None));
+        }
+        if let Some((gap, closed)) = &self.unsettled_gap {
+            snapshot_gap::raise_loss(ready, gap, Some(*closed)).await?;
         }
         if matches!(
             self.action,

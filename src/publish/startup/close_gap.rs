@@ -51,6 +51,8 @@ pub(crate) struct Recovered {
     pub(crate) may_lack_rows: bool,
     /// The offset warns of skipped events that have no row.
     pub(crate) needs_dismissal: bool,
+    /// Why the gap may have had events that no row is left of. The status then warns until a dismissal.
+    pub(crate) possible_loss: Option<String>,
 }
 
 /// A recovery whose snapshot is exported.
@@ -85,7 +87,9 @@ impl PendingRecovery {
         ready.pipeline.begin_snapshot().await?;
         slot_creation::drop_if_replaced(context, &ready.session, action).await?;
         let mut exporter = ready.connect_replication().await?;
-        let created = slot_creation::create(context, &ready.session, &mut exporter, action).await?;
+        let created = slot_creation::create(context, &ready.session, &mut exporter, action)
+            .await
+            .map_err(|failure| recovery.stop_if_unmet(failure))?;
         Ok(Self {
             recovery,
             created,
@@ -109,6 +113,7 @@ impl PendingRecovery {
             permit,
         } = self;
         let consistent_point = created.consistent_point;
+        let mut loss = None;
         let comparing = async {
             let exported = Some((created.snapshot_name.as_str(), consistent_point));
             let comparison = Comparison::open(&ready.session, &context.connector, exported).await;
@@ -119,12 +124,21 @@ impl PendingRecovery {
             let mut search = GapSearch::new(&mut comparison);
             search.keep_published_tables();
             search.snapshot_lsn = Some(consistent_point.lsn());
-            let (report, witnesses) = search.find_gap(&recovery.request).await?;
+            let found = search.find_gap(&recovery.request).await;
+            loss = search.possible_loss;
+            let (report, witnesses) = found?;
             let slot_from = search.slot_from;
             Ok((comparison, report, witnesses, slot_from))
         };
-        let (comparison, report, witnesses, slot_from) = match comparing.await {
+        let compared = comparing.await;
+        let (comparison, report, witnesses, slot_from) = match compared {
             Ok(compared) => compared,
+            // As after an interruption, the next recovery finds the slot, and the mark in the offset.
+            Err(failure) if loss.is_some() && recovery.creates_slot() => {
+                return Err(recovery.explain(failure).detail(
+                    "Rows are being deleted, so the new slot stays, and keeps the later events.",
+                ));
+            }
             Err(failure) => return Err(undo(ready, &recovery, failure).await),
         };
         if let Some(from) = slot_from {
@@ -147,6 +161,9 @@ impl PendingRecovery {
             // The operator accepts the loss of what the recovery cannot publish.
             context.observers.causes.dismiss();
             possible_loss::end(&ready.store, Ending::ForcedRecovery);
+        }
+        if let Some(reason) = &loss {
+            possible_loss::raise_incomplete_gap(&ready.store, reason);
         }
         if recovery.accounts_for_all_rows(&report) {
             // An interrupted recovery stores the old offset again, with its warning.
@@ -181,7 +198,7 @@ impl PendingRecovery {
                     .losses
                     .stored()
                     .is_some_and(|stored| stored.has_deleted_rows_loss()),
-                ..recovery.result(report, tables)
+                ..recovery.result(report, tables, loss)
             });
             return Ok(ControlFlow::Break(Some(recovered)));
         }
@@ -194,11 +211,11 @@ impl PendingRecovery {
     }
 }
 
-/// After a refusal, leaves no new slot that retains WAL, and no mark in the offset.
+/// After a refusal that can wait, leaves no new slot that retains WAL, and no mark in the offset.
 async fn undo(ready: &Prepared, recovery: &Recovery, failure: Failure) -> Failure {
     let is_repeated = recovery.request.horizon.recovering.is_some();
     let undoing = async {
-        if matches!(recovery.slot, SlotFate::Create | SlotFate::Replace) {
+        if recovery.creates_slot() {
             ReplicationSlot::of(&ready.session, &ready.connector)
                 .drop()
                 .await?;
@@ -225,21 +242,36 @@ impl Recovery {
         session: &Session,
         late_tables: &LateTables,
     ) -> Result<Recovered, Failure> {
-        late_tables.find(session).await?;
-        self.add_late_tables(late_tables.horizon.current().1);
-        let comparing = async {
-            let connector = &late_tables.connector;
-            let mut comparison = Comparison::open(session, connector, None).await?;
-            let _progress = comparison.log_progress();
-            let (report, _) = GapSearch::new(&mut comparison)
-                .find_gap(&self.request)
-                .await?;
-            Ok(self.result(report, comparison.summary()))
-        };
-        comparing.await.map_err(|failure| self.explain(failure))
+        let compared = self.compare(session, late_tables).await;
+        compared.map_err(|failure| self.explain(failure))
     }
 
-    fn result(&self, report: ComparisonReport, tables: Vec<TableSummary>) -> Recovered {
+    /// As [`Recovery::dry_run`], with an error that does not name the gap.
+    pub(super) async fn compare(
+        &mut self,
+        session: &Session,
+        late_tables: &LateTables,
+    ) -> Result<Recovered, Failure> {
+        late_tables.find(session).await?;
+        self.add_late_tables(late_tables.horizon.current().1);
+        let mut comparison = Comparison::open(session, &late_tables.connector, None).await?;
+        let _progress = comparison.log_progress();
+        let mut search = GapSearch::new(&mut comparison);
+        let (report, _) = search.find_gap(&self.request).await?;
+        let loss = search.possible_loss;
+        Ok(self.result(report, comparison.summary(), loss))
+    }
+
+    fn creates_slot(&self) -> bool {
+        matches!(self.slot, SlotFate::Create | SlotFate::Replace)
+    }
+
+    fn result(
+        &self,
+        report: ComparisonReport,
+        tables: Vec<TableSummary>,
+        possible_loss: Option<String>,
+    ) -> Recovered {
         Recovered {
             cause: self.cause,
             report,
@@ -249,6 +281,7 @@ impl Recovery {
             tables,
             may_lack_rows: false,
             needs_dismissal: false,
+            possible_loss,
         }
     }
 
@@ -267,9 +300,8 @@ impl Recovery {
     }
 
     fn explain(&self, failure: Failure) -> Failure {
-        failure
-            .within("cannot recover")
-            .detail(format!("The reason for the recovery: {}.", self.reason))
+        let failure = self.stop_if_unmet(failure.within("cannot recover"));
+        failure.detail(format!("The reason for the recovery: {}.", self.reason))
     }
 
     /// The delivery history to store with the offset once a recovery has published the rows of its

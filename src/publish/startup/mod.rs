@@ -10,7 +10,9 @@ pub(super) mod probes;
 mod slot_creation;
 mod slot_replay;
 pub(super) mod snapshot;
+mod snapshot_gap;
 mod source_time;
+mod stop_advice;
 pub(super) mod table_wait;
 pub(super) mod wait;
 

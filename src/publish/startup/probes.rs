@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::stop_advice::with_working_steps;
 use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::config::SourceConnector;
@@ -9,7 +10,7 @@ use crate::offset::HorizonTracker;
 use crate::postgres::Session;
 use crate::source::{Catalog, Server, may_have_rows};
 use crate::start::{
-    Answers, FoundLateTables, NoPlan, Plan, Probe, Request, Start, StartupFacts, plan,
+    Answers, Decision, FoundLateTables, NoPlan, Plan, Probe, Request, Start, StartupFacts, plan,
 };
 use crate::verify::changes::find_changes_before_slot;
 use crate::verify::outbox::horizon::{LateTables, postpone_recovery};
@@ -96,19 +97,45 @@ pub(crate) async fn plan_with_probes(
     request: &Request<'_>,
     late_tables: &LateTables,
 ) -> Result<Plan, Failure> {
+    let planned = answer_probes(session, facts, request, late_tables).await;
+    if request.command.is_some() {
+        if let Ok(Plan {
+            start: Start::Recover(recovery),
+            ..
+        }) = &planned
+        {
+            recovery.log_warning();
+        }
+        return planned;
+    }
+    let connector = &late_tables.connector;
+    match planned {
+        Ok(mut plan) => {
+            if let Start::Decided(Decision::Stop(stop)) = plan.start {
+                let stop = Box::pin(with_working_steps(stop, session, facts, connector)).await;
+                plan.start = Start::Decided(Decision::Stop(stop));
+            }
+            Ok(plan)
+        }
+        Err(stop) => Err(Box::pin(with_working_steps(stop, session, facts, connector)).await),
+    }
+}
+
+pub(super) async fn answer_probes(
+    session: &Session,
+    facts: &StartupFacts,
+    request: &Request<'_>,
+    late_tables: &LateTables,
+) -> Result<Plan, Failure> {
     let mut answers = Answers::default();
-    let plan = loop {
+    loop {
         let probe = match plan(facts, request, &answers) {
-            Ok(plan) => break plan,
+            Ok(plan) => return Ok(plan),
             Err(NoPlan::Needs(probe)) => probe,
             Err(NoPlan::Rejected(failure)) => return Err(failure),
         };
         Box::pin(run_probe(&mut answers, probe, session, facts, late_tables)).await?;
-    };
-    if let Start::Recover(recovery) = &plan.start {
-        recovery.log_warning();
     }
-    Ok(plan)
 }
 
 /// Whether Postgres has restarted since the connector last sampled its transaction ids, and lacks

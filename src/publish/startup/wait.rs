@@ -8,7 +8,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::ResumePoint;
-use crate::config::OffsetStorage;
+use crate::config::{AutomaticRecovery, OffsetStorage};
 use crate::observability::Awaited;
 use crate::offset::{Mode, OffsetStore, OwnTables, SlotFacts, SnapshotState, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
@@ -48,7 +48,7 @@ pub(super) async fn for_tables(
     // Pin all further connections of the attempt to this server.
     let mut pinned = context.configured.at(session.host());
     if std::mem::take(&mut learned.plan.skips_recovery) {
-        pinned.recovery.recovers_gaps = false;
+        pinned.recovery.automatic = AutomaticRecovery::Never;
     }
     context.connector = Arc::new(pinned);
     let context = &*context;
@@ -109,7 +109,7 @@ async fn preflight_and_open_store(
         // An invalid configuration must not create anything, not even the offsets topic.
         (checking.await?, opening.await)
     };
-    let recovers = context.connector.recovery.recovers_gaps || context.recover_once.is_some();
+    let recovers = context.connector.recovery.recovers_gaps() || context.recover_once.is_some();
     let store = opened.map_err(|failure| {
         // A recovery can replace an invalidated slot once Kafka is back.
         let slot = preflight.slot.clone().filter(|_| !recovers);

@@ -80,7 +80,7 @@ impl TableLog {
         let has_change_events = connector.change_events.is_some();
         Self {
             logged: Arc::default(),
-            earlier_rows: if connector.recovery.recovers_gaps {
+            earlier_rows: if connector.recovery.requires_recovery() {
                 EarlierRows::RecoveredAutomatically
             } else {
                 EarlierRows::Missing

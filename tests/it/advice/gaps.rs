@@ -3,26 +3,58 @@
 use crate::support::advice::Step;
 use crate::support::outbox::Outbox;
 use crate::support::table_oracle::advice::{self, Shell};
-use crate::support::wait;
+use crate::support::{postgres, wait};
 
 #[test]
-fn without_a_slot_or_the_delivered_rows_a_recovery_is_forced() {
-    let mut outbox = Outbox::new("advice");
+fn the_first_step_of_a_stop_is_the_one_that_works() {
+    let mut outbox = Outbox::new("advice").set("offset.gap.strategy", "stop");
     outbox.deliver(1..=2);
     outbox.scene.drop_slot();
     outbox.scene.sql("truncate outbox");
     outbox.insert([3]);
+    let risk = "accepts the loss";
+    outbox
+        .run(&["check"])
+        .expect(3)
+        .says(&["recover --force", risk]);
     let mut walpost = outbox.spawn();
-    walpost.expect_exit(3, &["walpost recover --force"]);
-    assert!(!walpost.log().contains("offset.gap.strategy=stop"));
-    outbox.run(&["recover", "--force"]).expect(0);
+    walpost.expect_exit(3, &["slot_missing", "last delivered event", risk]);
+    let commands = advice::commands_in(&walpost.complaints().join("\n"));
+    assert_eq!(commands.len(), 1, "{commands:?}");
+    Shell::default().paste(&commands[0], 0).unwrap();
     outbox.deliver(4..=4);
-    outbox.assert_exactly(1..=4);
+
+    // The default recovery lacks a privilege, which the stream does not need.
+    let role = outbox.scene.name.clone();
+    outbox.scene.sql(&format!(
+        "create role {role} login replication password '{}'",
+        postgres::PASSWORD
+    ));
+    outbox = outbox
+        .plain()
+        .set("snapshot.mode", "no_data")
+        .set("database.user", &role)
+        .set("publication.autocreate.mode", "disabled");
+    outbox.deliver(5..=5);
+    outbox.scene.drop_slot();
+    outbox.insert([6]);
+    outbox
+        .run(&["check"])
+        .expect(3)
+        .says(&["is gone", "GRANT SELECT"]);
+    outbox
+        .spawn()
+        .expect_exit(3, &["slot_missing", "GRANT SELECT"]);
+    outbox
+        .scene
+        .sql(&format!("grant select on outbox to {role}"));
+    outbox.deliver(7..=7);
+    outbox.assert_exactly(1..=7);
 }
 
 #[test]
 fn a_recreated_slot_keeps_the_events_of_deleted_rows() {
-    let mut outbox = Outbox::new("advice");
+    let mut outbox = Outbox::new("advice").set("offset.gap.strategy", "stop");
     outbox.deliver(1..=1);
     // Another connector's slot keeps the catalog_xmin of the new slot before the gap.
     let mut other = Outbox::new("advice");
@@ -35,7 +67,7 @@ fn a_recreated_slot_keeps_the_events_of_deleted_rows() {
     outbox.insert([3]);
     outbox.scene.sql("delete from outbox where version <> 2");
     let mut walpost = outbox.spawn();
-    walpost.expect_exit(3, &["recovery_rejected"]);
+    walpost.expect_exit(3, &["slot_ahead"]);
     let commands = advice::commands_in(&walpost.complaints().join("\n"));
     assert_eq!(commands.len(), 2, "{commands:?}");
     let mut shell = Shell::default();

@@ -178,7 +178,7 @@ fn a_second_run_completes_one_that_has_lost_kafka() {
         Kafka::start(&Options::default()),
     );
     scene.event("k", 1);
-    let connector = scene.connector();
+    let connector = scene.connector().stopping_at_gaps();
     let walpost = start(&scene, &connector);
     stop(&mut scene, walpost);
 

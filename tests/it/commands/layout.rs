@@ -29,6 +29,7 @@ impl LostSlot {
         ));
         let connector = scene
             .connector()
+            .stopping_at_gaps()
             .set("slot.name", &slot)
             .set("table.include.list", "public.Out.*");
         let folder = cleanup::folder("layout");

@@ -186,7 +186,7 @@ fn disconnects_on_a_large_request_are_diagnosed_and_skip_nothing() {
 #[test]
 fn a_metadata_error_is_not_an_empty_offsets_topic() {
     let (mut scene, gateway, worker) = stage();
-    let mut walpost = start(&worker, &tolerant(&scene));
+    let mut walpost = start(&worker, &tolerant(&scene).stopping_at_gaps());
     scene.event("k", 1);
     delivered(&mut scene);
     walpost.stop();

@@ -122,7 +122,8 @@ fn a_position_can_be_shown_set_and_reset() {
     assert_eq!(stored(&scene), None, "a tombstone");
     // And on from the slot.
     scene.event("k", 2);
-    scene.spawn().expect_exit(3, &["walpost recover"]);
+    Walpost::start(&scene.worker(), &[&scene.connector().stopping_at_gaps()])
+        .expect_exit(3, &["walpost recover"]);
     command(&scene, &["recover"]).expect(0);
     let _walpost = scene.start();
     scene.tail("order").exactly(2);
@@ -248,7 +249,7 @@ fn a_position_behind_somebody_else_s_open_transaction_is_waited_for() {
     scene.drop_slot();
 
     let worker = scene.worker().set("offset.storage.topic", &topic);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let mut walpost = Walpost::start(&worker, &[&scene.connector().stopping_at_gaps()]);
     walpost.wait_log("open transaction hides");
     other.abort_transaction(wait::SOON).unwrap();
     walpost.expect_exit(3, &["slot"]);

@@ -110,7 +110,7 @@ fn a_slot_that_would_stay_behind_is_told_of() {
 #[test]
 fn a_promoted_standby_behind_the_stored_position_is_a_gap() {
     let (mut scene, standby) = pair(15, &[]);
-    let connector = to(&scene, &[&scene.postgres, &standby]);
+    let connector = to(&scene, &[&scene.postgres, &standby]).stopping_at_gaps();
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     wait_replayed(&mut scene, &standby);
@@ -130,7 +130,7 @@ fn a_promoted_standby_behind_the_stored_position_is_a_gap() {
 #[test]
 fn a_promoted_standby_without_the_slot_is_a_gap() {
     let (mut scene, standby) = pair(15, &[]);
-    let connector = to(&scene, &[&scene.postgres, &standby]);
+    let connector = to(&scene, &[&scene.postgres, &standby]).stopping_at_gaps();
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     scene.event("k", 1);

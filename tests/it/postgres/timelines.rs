@@ -51,7 +51,8 @@ fn a_stream_from_a_replica_follows_its_timeline() {
     // The slot stays behind the offset, as after a crash.
     let file = (scene.connector())
         .set("database.port", &replica.port().to_string())
-        .set("lsn.flush.mode", "manual");
+        .set("lsn.flush.mode", "manual")
+        .stopping_at_gaps();
     let mut walpost = start(&scene, &file);
     scene.event("k", 1);
     scene.tail("order").at_least(1);

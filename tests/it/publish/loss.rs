@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use crate::support::consumer::numbers;
 use crate::support::sources::stream;
-use crate::support::{Kafka, Postgres, Scene, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 /// The new slot starts later than the stored position, and Postgres moves the start forward to it
 /// without a word; a connector that only reconnects never looks.
 #[test]
 fn a_slot_made_anew_while_we_stream_is_a_gap() {
     let mut scene = Scene::new("loss");
-    let mut walpost = scene.start();
+    let mut walpost = Walpost::start(&scene.worker(), &[&scene.connector().stopping_at_gaps()]);
+    walpost.wait_streaming();
     scene.event("k", 1);
     scene.tail("order").at_least(1);
     let position = scene.position();

@@ -85,7 +85,10 @@ fn retained_wal_is_warned_about_makes_unready_and_its_limit_is_foreseen() {
 #[test]
 fn a_slot_above_the_limit_is_dropped_and_every_instance_stops() {
     let mut scene = Scene::on("guard", Postgres::private(&[]), Kafka::shared());
-    let mut walpost = Walpost::start(&scene.worker(), &[&dropping(&scene, "1000")]);
+    let mut walpost = Walpost::start(
+        &scene.worker(),
+        &[&dropping(&scene, "1000").stopping_at_gaps()],
+    );
     walpost.wait_streaming();
     scene.event("k", 1);
     scene.tail("order").at_least(1);

@@ -38,7 +38,7 @@ fn topics_with_records_make_it_a_gap_unless_the_slot_has_every_row() {
     walpost.wait_code("offset_missing");
     outbox.assert_exactly([1, 2, 3, 5]);
 
-    outbox = outbox.set("offset.gap.strategy", "recover");
+    outbox = outbox.plain();
     outbox.deliver(8..=8);
     outbox.assert_exactly([1, 2, 3, 4, 5, 7, 8]);
 }

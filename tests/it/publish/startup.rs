@@ -91,6 +91,10 @@ fn a_slot_for_two_phase_commits_is_refused() {
     scene.drop_slot();
 }
 
+fn spawn_stopping(scene: &Scene) -> Walpost {
+    Walpost::start(&scene.worker(), &[&scene.connector().stopping_at_gaps()])
+}
+
 /// A slot that is gone, dropped or left behind by a failover, is not made anew.
 #[test]
 fn a_stored_position_without_slot_is_a_gap() {
@@ -98,7 +102,7 @@ fn a_stored_position_without_slot_is_a_gap() {
     deliver(&mut scene, 1, 1);
     scene.drop_slot();
     scene.event("k", 2);
-    let mut walpost = scene.spawn();
+    let mut walpost = spawn_stopping(&scene);
     walpost.expect_exit(3, &[&scene.name.clone(), "walpost recover"]);
     walpost.wait_code("slot_missing");
     let name = scene.name.clone();
@@ -125,7 +129,7 @@ fn a_slot_made_anew_behind_our_back_is_a_gap_until_it_is_trusted() {
     scene.sql(&format!(
         "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
     ));
-    let mut walpost = scene.spawn();
+    let mut walpost = spawn_stopping(&scene);
     walpost.expect_exit(3, &["walpost recover"]);
     walpost.wait_code("slot_ahead");
     let lsn = |text: &str| text.matches('/').count();
@@ -169,7 +173,7 @@ fn an_invalidated_slot_is_a_gap_with_the_servers_reason() {
         Some(1)
     );
     let said = ["max_slot_wal_keep_size", "stored offset"];
-    let mut stopped = scene.spawn();
+    let mut stopped = spawn_stopping(&scene);
     stopped.expect_exit(3, &said);
     stopped.wait_code("slot_invalidated");
     // A comparison that waits for events says so instead of waiting in vain.
@@ -201,7 +205,7 @@ fn a_restored_backup_is_a_gap() {
     scene.postgres.stop(Shutdown::Fast);
     scene.postgres.restore(&backup);
     scene.postgres.start();
-    scene.spawn().expect_exit(3, &["restored from a backup"]);
+    spawn_stopping(&scene).expect_exit(3, &["restored from a backup"]);
 }
 
 /// A publication that can never deliver our rows is refused with the statement that mends it.

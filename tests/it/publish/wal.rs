@@ -18,7 +18,7 @@ fn a_slot_given_up_while_kafka_is_away_is_foretold_and_a_gap() {
     let worker = scene
         .worker()
         .set("task.shutdown.graceful.timeout.ms", "1000");
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let mut walpost = Walpost::start(&worker, &[&scene.connector().stopping_at_gaps()]);
     walpost.wait_streaming();
     scene.event("k", 1);
     scene.tail("order").at_least(1);

@@ -1,5 +1,6 @@
 //! Evidence that no row of a gap was deleted belongs to its table, whoever has written the offset.
 
+use super::deleted_at_once::has_possible_loss;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::verification::{summary, through_now, unix_seconds};
 use crate::support::{Postgres, consumer, scene, wait};
@@ -15,7 +16,7 @@ fn two_tables(postgres: std::sync::Arc<Postgres>) -> Outbox {
 }
 
 /// Runs `sql`, and waits until the statistics of `table` have more deletes.
-fn delete(outbox: &mut Outbox, table: &str, sql: &str) {
+pub(super) fn delete(outbox: &mut Outbox, table: &str, sql: &str) {
     let counted = format!("select pg_stat_get_tuples_deleted('{table}'::regclass)");
     let before = outbox.scene.number(&counted);
     outbox.scene.connect().batch_execute(sql).unwrap();
@@ -41,9 +42,10 @@ fn the_cutoff_of_the_outbox_excuses_no_delete_of_another_table() {
 
     outbox.scene.sql("delete from outbox2");
     let reason = format!("table public.outbox2 {MAY_LACK}");
-    outbox.spawn().expect_exit(3, &[&reason]);
     (outbox.run(&["recover"]).expect(3)).says(&[&reason, "--force"]);
-    outbox.run(&["recover", "--force"]).expect(0);
+    let mut walpost = outbox.start();
+    walpost.wait_complaint(&[&reason]);
+    assert!(has_possible_loss(&mut walpost));
     outbox.assert_exactly([1, 2, 4]);
 }
 

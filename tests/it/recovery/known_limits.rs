@@ -176,7 +176,7 @@ fn settings_and_commands_that_discard_events() {
 #[test]
 fn a_restore_from_a_disk_snapshot() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::shared());
-    outbox.connector = outbox.connector.without("offset.gap.strategy");
+    outbox.connector = outbox.connector.stopping_at_gaps();
     let postgres = Arc::clone(&outbox.scene.postgres);
     let write_much =
         "do $$ begin for i in 1..200 loop perform txid_current(); commit; end loop; end $$";

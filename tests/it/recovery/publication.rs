@@ -66,7 +66,7 @@ fn the_stream_stops_at_a_dropped_publication_with_advice_that_works() {
             .warns(&[GAP, "would recover 3 rows"]);
         outbox.spawn().expect_exit(3, &[GAP, "walpost recover"]);
         outbox.assert_exactly(1..=2);
-        outbox.run(&["recover"]).expect(0);
+        outbox = outbox.plain();
         outbox.deliver(5..=5);
         outbox.assert_exactly(1..=5);
     }

@@ -613,8 +613,9 @@ fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
     let mut outbox = Outbox::on("recover", Postgres::at_least(15, &[]), "outbox.sql");
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
+    // The statistics count no delete for this, so nothing suggests that further rows will go.
+    outbox.scene.sql("truncate outbox");
     outbox.insert(4..=6);
-    outbox.scene.sql("delete from outbox where version <= 3");
     outbox
         .spawn()
         .expect_exit(3, &["last delivered event", "--force"]);
@@ -654,8 +655,9 @@ fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
 }
 
 #[test]
-fn deletes_without_any_delivered_event_and_logical_messages_stop_recovery() {
-    let mut outbox = Outbox::on("recover", Postgres::shared_at_least(14), "outbox.sql");
+fn a_refusal_keeps_the_new_slot_if_events_leave_no_row() {
+    let postgres = Postgres::at_least(15, &[("track_commit_timestamp", "off")]);
+    let mut outbox = Outbox::on("recover", postgres, "outbox.sql").plain();
     outbox.start().stop();
     outbox.scene.drop_slot();
     outbox.insert([1]);
@@ -668,11 +670,26 @@ fn deletes_without_any_delivered_event_and_logical_messages_stop_recovery() {
     outbox = outbox
         .set("transforms", "decode,outbox")
         .set("transforms.decode.type", decoder);
-    outbox.spawn().expect_exit(3, &["logical messages"]);
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .warns(&["logical messages"]);
     outbox.connector = connector;
     outbox.scene.sql("delete from outbox");
     wait_for_statistics(&mut outbox, "deleted");
-    outbox.spawn().expect_exit(3, &["rows were deleted"]);
+    for n in [3, 6] {
+        let unversioned = insert("outbox", [n]).replace("n), n", "n), 1");
+        outbox.scene.sql(&unversioned);
+    }
+    outbox
+        .spawn()
+        .expect_exit(3, &["nothing to show the order", "rows were deleted"]);
+
+    outbox.insert([9]);
+    outbox.scene.sql("delete from outbox where version = 9");
+    outbox.run(&["recover", "--force"]).expect(0);
+    outbox.deliver(12..=12);
+    outbox.assert_exactly([3, 6, 9, 12]);
 }
 
 #[test]

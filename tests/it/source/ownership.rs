@@ -175,7 +175,7 @@ fn a_renamed_table_is_not_reported_as_missing_while_kafka_is_unreachable() {
     let relay = Relay::to(scene.kafka.port());
     let bootstrap = format!("127.0.0.1:{}", relay.port());
     let worker = scene.worker().set("bootstrap.servers", &bootstrap);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let mut walpost = Walpost::start(&worker, &[&scene.connector().stopping_at_gaps()]);
     walpost.wait_streaming();
     scene.sql("alter table outbox rename to outbox_v2");
     insert(&mut scene, "outbox_v2", 1);

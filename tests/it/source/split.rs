@@ -79,7 +79,10 @@ fn one_slot_is_split_while_the_application_writes() {
     let mut scene = scene("outbox.sql");
     let mut old = Walpost::start(
         &scene.worker(),
-        &[&scene.connector().set("slot.name", "debezium")],
+        &[&scene
+            .connector()
+            .set("slot.name", "debezium")
+            .stopping_at_gaps()],
     );
     old.wait_streaming();
     let mut older = scene.connect();

@@ -51,6 +51,12 @@ impl Connector {
         self.set(&format!("transforms.outbox.{option}"), value)
     }
 
+    /// Turns off the automatic recovery of an outbox.
+    #[must_use]
+    pub(crate) fn stopping_at_gaps(self) -> Self {
+        self.set("offset.gap.strategy", "stop")
+    }
+
     /// Removes one property.
     #[must_use]
     pub(crate) fn without(mut self, property: &str) -> Self {

@@ -13,7 +13,7 @@ use crate::support::checker::Promise;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum File {
     Init,
-    /// It has no automatic recovery, and walpost creates the publication.
+    /// It has only the default recovery, and walpost creates the publication.
     Debezium,
     /// It names only the database and the outbox, so every safety property has its default.
     Bare,

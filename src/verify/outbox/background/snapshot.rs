@@ -162,7 +162,7 @@ impl Snapshot {
                 .any(|table| table.published_members().count() < table.member_count());
         let may_notice_table = horizon.members != after.members;
         let is_recovery_due = !horizon.late.is_empty() && !request.horizon.is_recovery_postponed();
-        let awaits_recovery = connector.recovery.recovers_gaps
+        let awaits_recovery = connector.recovery.requires_recovery()
             && (may_publish_table || may_notice_table || is_recovery_due);
         let horizons = [&horizon_before, &horizon];
         let parts = find_parts(&mut reader, &tables, &previous, horizons, before.lsn).await?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 
 use crate::common::error::Failure;
-use crate::offset::DeleteStatistics;
+use crate::offset::{DeleteStatistics, Own, Ownership};
 use crate::postgres::{Session, number};
 
 const ATTEMPT: &str = "count the deletes from the outbox";
@@ -15,12 +15,13 @@ const ATTEMPT: &str = "count the deletes from the outbox";
 /// each table, and stale numbers only make a recovery more cautious.
 const READING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A query for the deletes of each outbox table that has a cleanup. It returns at least one row if the server
-/// counts deletes.
+/// A query for the deletes of each outbox table, and for its cleanup if it has one. It returns at least one row if the
+/// server counts deletes.
 const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
-    SELECT o.oid, c.oid, o.oid FROM pg_class o JOIN pg_class c USING (relnamespace) \
-    WHERE o.relname = 'outbox' AND c.relname = 'walpost_cleanup' \
-    AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
+    SELECT o.oid, c.oid, o.oid FROM pg_class o LEFT JOIN pg_class c ON c.relnamespace = o.relnamespace \
+    AND o.relname = 'outbox' AND c.relname = 'walpost_cleanup' \
+    AND has_schema_privilege(c.relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
+    WHERE o.oid = ANY ('{{tables}}'::oid[]) \
     UNION SELECT outbox, cleanup, inhrelid FROM member JOIN pg_inherits ON inhparent = member.oid) \
     SELECT coalesce(round(extract(epoch FROM greatest(a.stats_reset, pg_stat_get_db_stat_reset_time(d.oid))) \
     * 1000000)::bigint, 0) AS reset_us, outbox, cleanup::regclass, deleted FROM pg_stat_archiver a \
@@ -29,10 +30,15 @@ const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
     GROUP BY outbox, cleanup) t ON true \
     WHERE NOT pg_is_in_recovery() AND current_setting('track_counts')::boolean";
 
-/// Reads the deletes from outbox tables that their cleanups have not recorded. `None` if the server counts no
+/// Reads the deletes from the outbox `tables` that their cleanups have not recorded. `None` if the server counts no
 /// deletes, as on a standby.
-pub(crate) async fn read_deletes(session: &Session) -> Result<Option<DeleteStatistics>, Failure> {
-    let rows = session.rows(ATTEMPT, COUNTED).await?;
+pub(crate) async fn read_deletes(
+    session: &Session,
+    tables: &[u32],
+) -> Result<Option<DeleteStatistics>, Failure> {
+    let oids: Vec<String> = tables.iter().map(u32::to_string).collect();
+    let sql = COUNTED.replace("{tables}", &oids.join(","));
+    let rows = session.rows(ATTEMPT, &sql).await?;
     let Some(reset) = rows.first().and_then(|row| row.get("reset_us")) else {
         return Ok(None);
     };
@@ -40,11 +46,12 @@ pub(crate) async fn read_deletes(session: &Session) -> Result<Option<DeleteStati
     let mut unexplained = BTreeMap::<u32, i64>::new();
     let mut recorded = Vec::new();
     for row in &rows {
-        if let (Some(table), Some(cleanup), Some(deleted)) =
-            (row.get("outbox"), row.get("cleanup"), row.get("deleted"))
-        {
-            total += number::<u64>(ATTEMPT, deleted)?;
-            unexplained.insert(number(ATTEMPT, table)?, number(ATTEMPT, deleted)?);
+        let (Some(table), Some(deleted)) = (row.get("outbox"), row.get("deleted")) else {
+            continue;
+        };
+        total += number::<u64>(ATTEMPT, deleted)?;
+        unexplained.insert(number(ATTEMPT, table)?, number(ATTEMPT, deleted)?);
+        if let Some(cleanup) = row.get("cleanup") {
             // The table of an earlier release lacks the column.
             recorded.push(format!(
                 "SELECT {table}::oid AS outbox, to_jsonb(c) ->> 'deleted' AS deleted FROM {cleanup} c"
@@ -86,9 +93,12 @@ impl DeleteWatch {
     }
 
     /// Reads the delete statistics. Delivery does not depend on them, so a failure only keeps the older ones.
-    pub(super) async fn read(&mut self, session: &Session) {
+    pub(super) async fn read(&mut self, session: &Session, ownership: &Ownership) {
         self.read_at = Some(Instant::now());
-        match read_deletes(session).await {
+        let mut tables = ownership.all();
+        tables.retain(|_, own| matches!(own, Own::Table(..)));
+        let tables: Vec<u32> = tables.into_keys().collect();
+        match read_deletes(session, &tables).await {
             Ok(statistics) => {
                 self.has_news |= statistics.is_some() && statistics != self.last;
                 self.last = statistics;

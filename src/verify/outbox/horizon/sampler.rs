@@ -87,7 +87,7 @@ impl LateTables {
         if late.is_empty() {
             return Ok(Vec::new());
         }
-        if self.connector.recovery.recovers_gaps {
+        if self.connector.recovery.requires_recovery() {
             self.horizon.set_can_recover(can_recover);
         }
         self.horizon.update(|horizon| {
@@ -107,7 +107,7 @@ impl LateTables {
     }
 
     fn is_recovery_due(&self) -> bool {
-        self.connector.recovery.recovers_gaps
+        self.connector.recovery.requires_recovery()
             && self.horizon.has_late_tables()
             && !self.horizon.is_recovery_postponed()
     }
@@ -147,7 +147,7 @@ impl LateTables {
             }
         }
         let tables = routed_tables(catalog, &self.connector, RowFilters::Skip).await?;
-        if self.connector.recovery.recovers_gaps {
+        if self.connector.recovery.requires_recovery() {
             let can_recover = check_tables(&self.connector, &tables).is_ok();
             self.horizon.set_can_recover(can_recover);
         }
@@ -175,7 +175,7 @@ pub(crate) async fn postpone_recovery(
     connector: &SourceConnector,
     horizon: &HorizonTracker,
 ) -> Result<Option<Diagnostic>, Failure> {
-    if !(connector.recovery.recovers_gaps && horizon.has_late_tables()) {
+    if !(connector.recovery.requires_recovery() && horizon.has_late_tables()) {
         return Ok(None);
     }
     let checked = check_tables(
@@ -253,7 +253,7 @@ impl HorizonSampler {
             return Ok(None);
         }
         if self.deletes.is_due() {
-            self.deletes.read(session).await;
+            self.deletes.read(session, &late.ownership).await;
         }
         let reading = async {
             let reading =
@@ -355,7 +355,9 @@ impl HorizonSampler {
             };
             // The statistics lag behind the WAL, so they can change on an idle server.
             if is_last || self.deletes.is_due() {
-                self.deletes.read(&session).await;
+                self.deletes
+                    .read(&session, &self.late_tables.ownership)
+                    .await;
             }
             // A sample starts a postponed recovery, which can become due while the server is idle.
             let is_needed = horizon.needs_sample() || self.late_tables.is_recovery_due();

@@ -13,4 +13,4 @@
 
 mod gap;
 
-pub(crate) use gap::{GapSearch, lacks_transactions};
+pub(crate) use gap::{GapSearch, find_loss_of_snapshot, lacks_transactions};

@@ -121,8 +121,7 @@ fn a_synchronized_slot_with_change_events() {
 #[test]
 fn no_slot_synchronization() {
     let mut page = Procedure::open(PAGE, "With an outbox");
-    let (outbox, standby) = pair(&mut page, 14);
-    let mut outbox = outbox.set("offset.gap.strategy", "recover");
+    let (mut outbox, standby) = pair(&mut page, 14);
     let mut walpost = page.start(1, &outbox);
     outbox.insert(1..=6);
     outbox.catch_up();

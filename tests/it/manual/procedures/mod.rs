@@ -78,7 +78,7 @@ fn expect_recovery(walpost: &mut Walpost, cause: &str) -> String {
 #[test]
 fn a_lost_slot() {
     let mut page = Procedure::open("docs/recovery.md", "With an outbox");
-    let mut outbox = shop();
+    let mut outbox = shop().set("offset.gap.strategy", "stop");
     outbox.deliver(1..=6);
     outbox.insert(7..=9);
     outbox.scene.drop_slot();

@@ -417,7 +417,7 @@ impl<'a> Preparation<'a> {
         };
         let mut steps = Vec::new();
         let is_late = kept_slot.is_some() && !plan.added.is_empty();
-        if is_late && source.change_events.is_none() && !source.recovery.recovers_gaps {
+        if is_late && source.change_events.is_none() && !source.recovery.requires_recovery() {
             steps.push(Step::walpost(
                 "Stop walpost, and publish the rows that the added tables already have",
                 &["recover"],

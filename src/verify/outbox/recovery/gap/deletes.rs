@@ -91,9 +91,10 @@ impl CleanedTable {
             let doubts = tables.iter().map(|it| (it, LATE_STATISTICS.to_owned()));
             return Ok(doubts.collect());
         }
+        let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
         loop {
             let is_final = since.elapsed() >= STATISTICS_DELAY;
-            let statistics = read_deletes(session).await?;
+            let statistics = read_deletes(session, &oids).await?;
             let doubts = tables
                 .iter()
                 .filter_map(|table| Some((table, table.doubt(statistics.as_ref(), is_final)?)));

@@ -1,6 +1,7 @@
 //! Chooses the rows that close a gap, if there is evidence that they do.
 
 mod bound;
+mod completeness;
 mod deletes;
 mod restore;
 mod slot;
@@ -8,13 +9,10 @@ mod slot;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use tokio::time::Instant;
-
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure, Restart};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::common::text::rfc3339;
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::Checkpoint;
 use crate::offset::{Mode, NextStep, RowScope, Witness};
@@ -28,7 +26,9 @@ use crate::verify::outbox::{
     AbsenceReason, Comparison, ComparisonReport, PendingRows, last_routing_change,
 };
 use bound::select_gap;
-use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
+use completeness::Completeness;
+pub(crate) use completeness::find_loss_of_snapshot;
+use deletes::count_records_without_row;
 pub(crate) use restore::lacks_transactions;
 use slot::SlotBacklog;
 
@@ -43,6 +43,9 @@ pub(crate) struct GapSearch<'a> {
     /// Set by [`GapSearch::find_gap`] if it has left the events after the gap to the stream, which must then
     /// begin at this LSN.
     pub(crate) slot_from: Option<Lsn>,
+    /// Set by [`GapSearch::find_gap`] if the recovery may lack events of the gap, and no operator has accepted that.
+    /// It stays set if the recovery is then refused for another reason.
+    pub(crate) possible_loss: Option<String>,
 }
 
 impl<'a> GapSearch<'a> {
@@ -52,6 +55,7 @@ impl<'a> GapSearch<'a> {
             before_gap: SlotEvents::default(),
             snapshot_lsn: None,
             slot_from: None,
+            possible_loss: None,
         }
     }
 
@@ -67,8 +71,8 @@ impl<'a> GapSearch<'a> {
     /// event whose row still exists, updated from that row.
     ///
     /// # Errors
-    /// `Gap` without evidence that the tables still have the skipped rows and that Kafka never had
-    /// them.
+    /// `Gap` without evidence that Kafka never had the skipped rows, or that the tables still have them. An
+    /// automatic recovery continues without the latter if a stop could lose further events.
     pub(crate) async fn find_gap(
         &mut self,
         request: &GapRequest,
@@ -79,17 +83,8 @@ impl<'a> GapSearch<'a> {
             self.before_gap = self.comparison.read_slot_until_gap(start).await?;
         }
         let has_slot = matches!(request.slot, SlotContent::Intact(_));
-        if self.comparison.connector.wants_messages() && !has_slot {
-            let reason = "logical messages exist only in the WAL, so those of the gap are lost";
-            self.refuse_unless_forced(request, reason)?;
-        }
-        // An unsent row is still in its table, so that needs no evidence.
-        let needs_evidence = self
-            .comparison
-            .tables
-            .iter()
-            .any(|table| table.unsent_condition.is_none());
-        if request.horizon.samples.is_empty() && !has_slot && needs_evidence {
+        let mut completeness = Completeness::new(self.comparison, request);
+        if request.horizon.samples.is_empty() && !has_slot && completeness.needs_evidence {
             warn!(
                 LogCode::RecoveryMayBeIncomplete,
                 "the offset does not record the delivered rows, so rows that were deleted from the gap may \
@@ -105,22 +100,13 @@ impl<'a> GapSearch<'a> {
         let mut tables = Vec::new();
         let mut witnesses = BTreeMap::new();
         let mut from_ms = i64::MAX;
-        let mut unless_published = Vec::new();
-        let mut cleaned = Vec::new();
-        let began = Instant::now();
         for table in self.comparison.tables.clone() {
             let (conditions, mut rules) = select_gap(self.comparison, &table, request).await?;
             let has_gap = !has_slot || rules.gap.is_late;
-            if has_gap && needs_evidence {
-                match find_deletes(self.comparison, &table, &rules, request, began).await? {
-                    Some(reason) if rules.gap.has_horizon || has_slot => {
-                        self.refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
-                    }
-                    Some(reason) => {
-                        unless_published.push((tables.len(), may_lack_rows(&table.label, &reason)));
-                    }
-                    None => cleaned.extend(CleanedTable::of(&table, &rules, request)),
-                }
+            if has_gap {
+                completeness
+                    .add_table(self.comparison, &table, &rules, tables.len())
+                    .await?;
             }
             if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {
                 let xid = row.xid.without_epoch();
@@ -136,16 +122,13 @@ impl<'a> GapSearch<'a> {
                 tables.push((Selection { table, conditions }, rules));
             }
         }
-        if let Some(vanished_ms) = request.horizon.last_vanished_ms()
-            && needs_evidence
-            && !has_slot
+        // Reading Kafka would only delay this refusal.
+        let may_accept_loss = self.may_accept_loss(request);
+        if !may_accept_loss
+            && !request.force
+            && let Some(reason) = completeness.first_doubt()
         {
-            let reason = format!(
-                "the outbox may lack rows of the gap: at {}, background verification found that rows were deleted \
-                 right after their delivery",
-                rfc3339(vanished_ms)
-            );
-            self.refuse_unless_forced(request, &reason)?;
+            self.refuse_unless_forced(request, reason)?;
         }
         if let Some(pending) = Box::pin(self.protect_slot(request)).await? {
             for (_, rules) in &mut tables {
@@ -173,16 +156,21 @@ impl<'a> GapSearch<'a> {
             ..Rules::default()
         };
         let mut report = compare(self.comparison, tables, &rules).await?;
-        let session = self.comparison.router.session.clone();
-        for (table, reason) in CleanedTable::find_other_deletes(&cleaned, &session, began).await? {
-            self.refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
-        }
-        // Without a horizon, a published row of the table serves as the witness, unless a later one is gone.
-        let lacks_last =
-            !unless_published.is_empty() && lacks_row_of_newest_record(self.comparison).await?;
-        for (index, reason) in unless_published {
-            if lacks_last || report.tables_with_published.get(index) != Some(&true) {
-                self.refuse_unless_forced(request, &reason)?;
+        completeness
+            .add_comparison(self.comparison, &report.tables_with_published)
+            .await?;
+        let is_dry_run = self.snapshot_lsn.is_none();
+        match completeness.first_doubt() {
+            Some(reason)
+                if may_accept_loss && completeness.loses_by_waiting(self.comparison).await? =>
+            {
+                self.possible_loss = Some(reason.to_owned());
+            }
+            Some(reason) => self.refuse_unless_forced(request, reason)?,
+            None if has_slot => {}
+            None => {
+                let counted = completeness.find_counted_deletes(self.comparison, !is_dry_run);
+                self.possible_loss = counted.await?;
             }
         }
         if !self.before_gap.is_empty() && !self.comparison.has_rows_of(&self.before_gap).await? {
@@ -191,7 +179,10 @@ impl<'a> GapSearch<'a> {
                 "the slot has events whose rows are not in the outbox",
             )?;
         }
-        refuse_doubtful_rows(request, &report)?;
+        refuse_doubtful_rows(request, &report).map_err(|failure| match &self.possible_loss {
+            Some(reason) => failure.detail(format!("Events may also be lost: {reason}.")),
+            None => failure,
+        })?;
         let unmatched = self.comparison.topics.take_unmatched();
         report.removed_rows = count_records_without_row(self.comparison, unmatched).await?;
         Ok((report, witnesses))
@@ -259,6 +250,23 @@ impl<'a> GapSearch<'a> {
         Ok(Some(PendingRows::InSlot(Arc::new(backlog.events))))
     }
 
+    /// The step to advise if the tables may lack events of the gap.
+    fn step_if_rows_are_gone(&self, request: &GapRequest) -> NextStep {
+        match &request.if_rows_are_gone {
+            NextStep::DeliverUntilGap if self.before_gap.is_empty() => request.forced(),
+            step => step.clone(),
+        }
+    }
+
+    /// Whether the connector may give up the gap's deleted rows by itself, because no step could deliver them.
+    fn may_accept_loss(&self, request: &GapRequest) -> bool {
+        request.is_automatic
+            && matches!(
+                self.step_if_rows_are_gone(request),
+                NextStep::ForceRecovery { .. } | NextStep::SetOffset(_)
+            )
+    }
+
     /// Fails because the tables may lack events of the gap, for this `reason`.
     fn refuse_unless_forced(&self, request: &GapRequest, reason: &str) -> Result<(), Failure> {
         if request.force {
@@ -268,10 +276,7 @@ impl<'a> GapSearch<'a> {
             );
             return Ok(());
         }
-        let mut step = request.if_rows_are_gone.clone();
-        if step == NextStep::DeliverUntilGap && self.before_gap.is_empty() {
-            step = request.forced();
-        }
+        let step = self.step_if_rows_are_gone(request);
         if request.is_automatic && matches!(step, NextStep::DeliverSlot | NextStep::DeliverUntilGap)
         {
             let mut failure = Failure::gap(reason);
@@ -401,8 +406,4 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
 fn is_same_row(witness: &Witness, row: Option<FoundRow>) -> bool {
     let has_same_time = |row: FoundRow| row.time_us.is_some() && row.time_us == witness.row_time_us;
     row.is_some_and(|row| is_uuid(&witness.id) || has_same_time(row))
-}
-
-fn may_lack_rows(table: &str, reason: &str) -> String {
-    format!("table {table} may lack rows of the gap: {reason}")
 }
