@@ -12,7 +12,7 @@
 -- It publishes updates too if the table has a key, so that an event is published as it was committed
 -- even if its transaction sets the payload after the insert. Postgres rejects the updates of a
 -- published table without a key, and a row filter or a column list can have the same effect. Before
--- you add any of these, or if the connector marks sent rows, run:
+-- you add any of these, run:
 --
 --   ALTER PUBLICATION dbz_publication SET (publish = 'insert');
 --

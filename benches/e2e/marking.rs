@@ -172,11 +172,11 @@ fn poll(backlog: &Backlog<'_>, setup: Setup) -> Duration {
     time
 }
 
-/// Adds the poller's index, and publishes only inserts.
+/// Adds the poller's index, and gives the publication the operations that `walpost init` does.
 fn prepare_for_polling(stage: &Stage) {
     let sql = format!(
         "create index on outbox (position) where sent_at is null; analyze outbox;
-         alter publication {PUBLICATION} set (publish = 'insert'); checkpoint"
+         alter publication {PUBLICATION} set (publish = 'insert, update'); checkpoint"
     );
     stage.connect().batch_execute(&sql).unwrap();
 }

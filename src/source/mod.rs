@@ -73,7 +73,7 @@ pub(crate) use publication::replica_identity::{
     set_identities, toast_remedy, with_planned_identities,
 };
 pub(crate) use publication::switch::PublicationSwitch;
-pub(crate) use publication::updates::{gains_updates, publish_option};
+pub(crate) use publication::updates::{PublishedUpdates, gains_updates, publish_option};
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;

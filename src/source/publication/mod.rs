@@ -3,7 +3,7 @@
 //! - The publication stays narrow, and is compared with the selected tables at startup and every 10 s. Periodic
 //!   work that locks tables opens its own session, because the stream awaits the shared one.
 //! - An outbox table without a replica identity gets `REPLICA IDENTITY FULL` no later than it is published.
-//!   A start gives a publication of keyed tables all operations, unless the connector marks rows. See [`updates`].
+//!   A start gives a publication of keyed tables all operations, but no deletes if the connector marks rows. See [`updates`].
 //! - Nothing is removed from a publication while the database has another logical slot, or another connector
 //!   holds its setup lock to create one: the catalog does not say who reads a publication.
 //!
@@ -36,7 +36,7 @@ use coverage::Coverage;
 use draft::{TABLES_PER_TRANSACTION, create_in_batches};
 use replica_identity::set_identities;
 use row_filter::missing_row_filter;
-use updates::{gains_updates, publish_option};
+use updates::{is_created_with_updates, publish_option};
 
 /// For statements that an operator runs. The application's statements queue behind an exclusive lock request.
 const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
@@ -365,8 +365,7 @@ fn plan_creation(
     } else if let Some(identities) = identity_statements(connector, tables) {
         (None, has_tables.then_some(identities))
     } else {
-        let marks_rows = connector.recovery.mark_statement.is_some();
-        let has_updates = has_tables && gains_updates(tables, marks_rows);
+        let has_updates = is_created_with_updates(connector, tables);
         let option = publish_option(has_updates, connector.routing.truncate_events);
         (Some(option), None)
     };

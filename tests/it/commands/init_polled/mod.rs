@@ -110,11 +110,8 @@ fn the_role_can_mark_and_no_more(scene: &mut Scene) {
     );
     let expected = 1 + i64::from(mark.starts_with("DELETE"));
     assert_eq!(scene.number(&privileges), Some(expected), "{mark}");
-    let marks_rows = !mark.is_empty();
-    let others = format!(
-        "select count(*) from pg_publication where pubdelete or (pubupdate and {marks_rows})"
-    );
-    assert_eq!(scene.number(&others), Some(0));
+    let others = "select count(*) from pg_publication where pubdelete";
+    assert_eq!(scene.number(others), Some(0));
 }
 
 #[test]
@@ -309,7 +306,7 @@ fn a_role_that_does_not_own_the_table_is_told_what_to_run() {
     ));
     install(&scene, &format!("--user {role}"))
         .expect(2)
-        .says(&["as the table's owner", "publish = 'insert'"]);
+        .says(&["as the table's owner", "publish = 'insert, update'"]);
 }
 
 #[test]

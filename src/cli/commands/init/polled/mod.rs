@@ -151,8 +151,7 @@ impl Polled {
     /// The statement that creates its publication, under which no update or delete fails.
     pub(super) fn publication(&self, name: &str) -> String {
         let filter = self.filter.as_ref().map(|it| format!(" WHERE {}", it.sql));
-        let marks_rows = self.privilege.is_some();
-        let has_updates = filter.is_none() && gains_updates(&self.members, marks_rows);
+        let has_updates = filter.is_none() && gains_updates(&self.members);
         format!(
             "CREATE PUBLICATION {name} FOR TABLE {}{} WITH ({}, publish_via_partition_root = true)",
             self.table.qualified(),
