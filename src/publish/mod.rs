@@ -40,7 +40,6 @@ pub(crate) use context::SourceMemory;
 pub(crate) use incremental::load_obstacle;
 pub(crate) use new_topic::new_topic_settings;
 pub(crate) use pipeline::counters::announce_change_events;
-pub(crate) use pipeline::tombstones::tombstone_warnings;
 pub(crate) use startup::close_gap::Recovered;
 pub(crate) use startup::probes::{late_tables_of, plan_with_probes};
 pub(crate) use startup::snapshot::effective_connector;

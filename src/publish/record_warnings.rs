@@ -6,7 +6,6 @@ use std::collections::HashMap;
 
 use tracing::info;
 
-use super::pipeline::tombstones::tombstone_warnings;
 use super::surprises::{change_tables, find_surprises};
 use crate::common::check_result::Outcome;
 use crate::common::diagnostic::Diagnostic;
@@ -21,9 +20,9 @@ pub(super) async fn record_warnings(
     connector: &SourceConnector,
     earlier: &LastListing,
 ) -> Result<Vec<(LogCode, Diagnostic)>, Failure> {
-    let mut warnings: Vec<_> = tombstone_warnings(connector)
+    let mut warnings: Vec<_> = new_tables_warning(catalog, connector)
+        .await?
         .into_iter()
-        .chain(new_tables_warning(catalog, connector).await?)
         .map(Diagnostic::new)
         .map(|warning| (LogCode::RecordsAtRisk, warning))
         .collect();

@@ -7,16 +7,16 @@ use super::changes::{ChangeTable, with_record_key};
 use super::columns::{Row, Table};
 use super::draft::{DraftHeader, Part};
 use super::event_router::plain::Plain;
-use super::event_router::{Roles, drop_update, truncate_problem};
+use super::event_router::{NullPayload, Roles, drop_update, truncate_problem};
 use super::problem::RowProblem;
 use super::transform::{ChainState, Raw, RawContent, Routed};
 use super::types::ValueSource;
 use super::{Dropped, Poison, RecordBuilder, computed, router_of, transform};
-use crate::common::lsn::Lsn;
+use crate::common::lsn::{CommitInfo, Lsn};
 use crate::config::{InvalidOp, SourceConnector, Transform};
 use crate::postgres::row::{Cell, Tuple};
-use crate::source::ResolvedTable;
 use crate::source::row::{Operation, Relation};
+use crate::source::{PublishedUpdates, ResolvedTable};
 
 /// A table as the stream last described it.
 #[derive(Debug)]
@@ -31,6 +31,7 @@ pub(super) struct BoundTable {
     pub(super) plain: Option<Plain>,
     /// `None` unless `change.events` is true.
     pub(super) changes: Option<ChangeTable>,
+    published_updates: PublishedUpdates,
 }
 
 /// The values of a row's key and routing columns, stored or computed, before any converter.
@@ -83,11 +84,21 @@ impl BoundTable {
         });
         Self {
             own_router,
+            published_updates: resolved.published_updates,
             oid: relation.oid,
             changes: keyed.map(|_| ChangeTable::new(relation, resolved, &table, builder)),
             table,
             roles,
             plain,
+        }
+    }
+
+    /// What a NULL payload proves in a row of the transaction `commit`.
+    pub(super) fn null_payload(&self, commit: Option<CommitInfo>) -> NullPayload {
+        if self.published_updates.include(commit) {
+            NullPayload::Committed
+        } else {
+            NullPayload::MayBeUpdated
         }
     }
 

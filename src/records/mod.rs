@@ -78,6 +78,7 @@ use changes::{Blocks, Body, Envelope, Metadata, ToastGaps};
 use computed::Rendered;
 use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
+use event_router::NullPayload;
 use expand::Defect;
 use forms::Output;
 use problem::RowProblem;
@@ -355,7 +356,7 @@ impl RecordBuilder {
     }
 
     /// [`RecordBuilder::convert`], in the shallow or the deep form, with whatever that form or a registered schema
-    /// loses.
+    /// loses, and with any NULL payload.
     pub(crate) fn convert_in_form<'a>(
         &'a mut self,
         item: &Item<'a>,
@@ -443,6 +444,10 @@ impl RecordBuilder {
                 .map(|record| Conversion::Record(record, None))
                 .map_err(poison);
         }
+        chain.null_payload = match chain.forced_form {
+            Some(_) => NullPayload::Unchecked,
+            None => bound.null_payload(change.commit),
+        };
         let output = Output {
             connector,
             avro,

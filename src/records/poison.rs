@@ -31,6 +31,8 @@ pub(crate) enum PoisonCause {
     Unpublishable,
     /// A command that may not register schemas has found none for the event. The connector would register it.
     UnregisteredSchema,
+    /// Its NULL payload may not be meant. Debezium or an earlier release may have published it all the same.
+    NullPayload,
 }
 
 impl fmt::Display for Poison {

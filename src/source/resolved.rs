@@ -9,11 +9,12 @@ use super::catalog::{
     Catalog, Description, Hints, LooseKey, Publication, Table, TableName, text_type,
 };
 use super::named::{UnqualifiedRule, UnqualifiedRules};
+use super::publication::updates::PublishedUpdates;
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream::facts::StreamFacts;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::{ColumnRules, Pattern, SourceConnector, TableFilter};
+use crate::config::{ColumnRules, Pattern, SourceConnector, TableFilter, TransformKind};
 use crate::offset::{Own, Ownership};
 use crate::postgres::Session;
 use crate::postgres::row::Column;
@@ -39,6 +40,8 @@ pub(crate) struct ResolvedTable {
     pub(crate) is_partitioned: bool,
     /// The rules that miss one of its columns for lack of the schema. Finding them needs a session.
     pub(crate) unqualified_rules: Vec<UnqualifiedRule>,
+    /// Whether a NULL payload is known to be the committed one. Finding that out needs a session too.
+    pub(crate) published_updates: PublishedUpdates,
 }
 
 /// A generated column that the relation lacks.
@@ -129,9 +132,7 @@ impl ResolvedTable {
             Some(_) => Self::described(connector, relation, description, &names),
             None => Self::for_snapshot(connector, relation, description, &names),
         };
-        table
-            .with_unqualified_rules(session, connector, relation)
-            .await
+        table.with_session_facts(session, connector, relation).await
     }
 
     /// For the relation of a snapshot, whose `description` and `names` are known.
@@ -143,12 +144,10 @@ impl ResolvedTable {
         names: &RuleNames,
     ) -> Result<Self, Failure> {
         let table = Self::for_snapshot(connector, relation, description, names);
-        table
-            .with_unqualified_rules(session, connector, relation)
-            .await
+        table.with_session_facts(session, connector, relation).await
     }
 
-    async fn with_unqualified_rules(
+    async fn with_session_facts(
         mut self,
         session: &Session,
         connector: &SourceConnector,
@@ -158,6 +157,13 @@ impl ResolvedTable {
         self.unqualified_rules = rules
             .find(Catalog::new(session), connector, relation, &self)
             .await?;
+        let needs_updates = connector.routing.transforms.iter().any(|transform| {
+            matches!(&transform.kind, TransformKind::EventRouter(router) if router.doubts_null_payloads())
+        });
+        if needs_updates {
+            let reading = PublishedUpdates::read(Catalog::new(session), connector);
+            self.published_updates = Box::pin(reading).await?;
+        }
         Ok(self)
     }
 
@@ -178,6 +184,7 @@ impl ResolvedTable {
             loose_key: None,
             is_partitioned: false,
             unqualified_rules: Vec::new(),
+            published_updates: PublishedUpdates::All,
         }
     }
 

@@ -17,7 +17,6 @@ use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
 use crate::postgres::Transactional;
 use crate::publish::check::{check_dead_letters, probe};
-use crate::publish::tombstone_warnings;
 use crate::sink;
 use crate::start::listing_in;
 use crate::verify::outbox::outbox_tables;
@@ -68,9 +67,6 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
         && let Ok(inspector) = Inspector::open(&source.delivery.producer)
     {
         checks.warn_if_found(Subject::Kafka, inspector.check_brokers().await);
-    }
-    for text in tombstone_warnings(source) {
-        checks.warn(Subject::Records, text);
     }
     let Some(CheckedSource {
         session,

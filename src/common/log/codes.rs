@@ -278,7 +278,7 @@ log_codes! {
     ToastValueOmitted = "toast_value_omitted", "change-events-records.md#unchanged-toast-values";
     /// JSON expansion has dropped or altered a value.
     JsonExpansionLossy = "json_expansion_lossy", "routing.md#json-expansion";
-    /// An event lacks the member that its payload is computed from, and becomes a tombstone.
+    /// Release 0.10.0 has published a tombstone for an event that lacks the member of its computed payload. Such an event is now poison.
     PayloadMemberMissing = "payload_member_missing", "computed-columns.md#nulls-and-poison-events";
     /// A member of the headers column is dropped, because the header exists already.
     HeaderConflict = "header_conflict", "routing.md#headers-from-a-json-column";

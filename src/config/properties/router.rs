@@ -144,7 +144,9 @@ pub(in crate::config) static ROUTER: Family = Family {
             "route.tombstone.on.empty.payload",
             Kind::Flag,
             "false",
-            "Publish a tombstone when the payload is NULL or empty.",
+            "Publish a tombstone when the payload is NULL or empty. Without it, a NULL payload is \
+             [poison](outbox-reference.md#a-null-payload) if its computed member is absent, or if the \
+             publication has no updates.",
         ),
         works(
             "replace.null.with.default",

@@ -14,7 +14,7 @@ use super::problem::Findings;
 use super::properties::{PREDICATE, TRANSFORM};
 use super::settings::{Settings, View};
 use super::syntax::java;
-use super::validated::{Predicate, PredicateTest, Transform};
+use super::validated::{Predicate, PredicateTest, Transform, TransformKind};
 use super::{ChangeEvents, value};
 
 /// The transforms of a connector, in order.
@@ -25,6 +25,11 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
         let router = Offered::of("EventRouter").ok();
         let alias = Transform::DEFAULT_ALIAS;
         let mut transform = router.and_then(|it| transform(settings, alias, it, &[], findings));
+        if let Some(transform) = &mut transform
+            && let TransformKind::EventRouter(router) = &mut transform.kind
+        {
+            router.is_declared = false;
+        }
         if let Some(transform) = transform.as_mut().filter(|_| is_debezium(settings)) {
             transform.alias.clear();
             findings.warn(

@@ -46,6 +46,8 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
         ignore_missing,
         missing_property: view.full("table.field.additional.missing"),
         tombstone_on_empty: view.flag("route.tombstone.on.empty.payload"),
+        tombstone_property: view.full("route.tombstone.on.empty.payload"),
+        is_declared: true,
         null_to_default: view.flag("replace.null.with.default"),
         invalid_op: match view.choice("table.op.invalid.behavior") {
             "fatal" => InvalidOp::Fatal,

@@ -1,6 +1,7 @@
 //! What is done to an event before its converters: predicates, transforms, the Event Router.
 
 use super::{ChangeTransform, NameAdjustment};
+use crate::common::diagnostic::Step;
 use crate::config::computed::ComputedColumn;
 use crate::config::syntax::date_pattern::DatePattern;
 use crate::config::syntax::rewriter::TopicRewriter;
@@ -196,6 +197,10 @@ pub(crate) struct Router {
     pub(crate) missing_property: String,
     /// `route.tombstone.on.empty.payload`.
     pub(crate) tombstone_on_empty: bool,
+    /// The name of that option with the router's prefix.
+    pub(crate) tombstone_property: String,
+    /// `transforms` lists the router. The default router takes options only once it is listed.
+    pub(crate) is_declared: bool,
     /// `replace.null.with.default`.
     pub(crate) null_to_default: bool,
     /// `table.op.invalid.behavior`.
@@ -216,6 +221,36 @@ impl Router {
 
     pub(crate) fn computed_column(&self, name: &str) -> Option<&ComputedColumn> {
         self.computed.iter().find(|column| column.name == name)
+    }
+
+    /// Whether a NULL payload would delete its key downstream, although the file does not ask for tombstones. In an
+    /// envelope, it is only a null member.
+    pub(crate) fn doubts_null_payloads(&self) -> bool {
+        !self.tombstone_on_empty
+            && self
+                .placements
+                .iter()
+                .all(|placement| placement.place != Place::Envelope)
+    }
+
+    /// The step with which every NULL payload is published. Only the operator knows what the application means.
+    pub(crate) fn tombstone_step(&self) -> Step {
+        let mut instruction =
+            "Only if every NULL or blank payload is meant to delete its key, set".to_owned();
+        if !self.is_declared {
+            instruction += " transforms=outbox, transforms.outbox.type=io.debezium.transforms.outbox.EventRouter and";
+        }
+        Step::setting(instruction, &self.tombstone_property, "true").manual()
+    }
+
+    /// Whether the payload is computed from one JSON member, and so is NULL for an event without that member.
+    pub(crate) fn has_member_as_payload(&self) -> bool {
+        self.computed_column(&self.payload).is_some_and(|payload| {
+            payload.segments.len() == 1
+                && payload
+                    .references()
+                    .any(|reference| !reference.members.is_empty())
+        })
     }
 
     /// Whether `column` is the key, payload, routing or headers column, or has a placement.

@@ -50,6 +50,11 @@ const V0_10: Option<Release> = Some(Release {
     minor: 10,
 });
 
+const V0_11: Option<Release> = Some(Release {
+    major: 0,
+    minor: 11,
+});
+
 const OF_DEBEZIUM: ChangedDefault = ChangedDefault {
     now: "",
     before: "",
@@ -254,6 +259,15 @@ pub(super) static CHANGED_DEFAULTS: &[ChangedDefault] = &[
         affects_sink: |sink| {
             sink.converters.value == Converter::String && !sink.explicit_converters.value
         },
+        ..OF_0_9
+    },
+    // The check of the publication names the same line for a stored payload, whatever the predecessor is.
+    ChangedDefault {
+        now: "an event is poison if it lacks the member that its payload is computed from",
+        before: "publishes a tombstone",
+        changed_in: V0_11,
+        lines: Lines::OfTransform("route.tombstone.on.empty.payload", "true"),
+        cases: member_payloads,
         ..OF_0_9
     },
 ];
@@ -495,6 +509,14 @@ fn merged_updates<'c>(facts: &SourceFacts<'c>) -> Vec<Case<'c>> {
     facts
         .outboxes()
         .map(|(table, ..)| Case::of(table.label.clone()))
+        .collect()
+}
+
+fn member_payloads<'c>(facts: &SourceFacts<'c>) -> Vec<Case<'c>> {
+    facts
+        .outboxes()
+        .filter(|(.., router)| router.has_member_as_payload() && router.doubts_null_payloads())
+        .map(|(table, alias, _)| Case::in_transform(alias, Some(table.label.clone())))
         .collect()
 }
 

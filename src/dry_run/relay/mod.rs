@@ -175,6 +175,7 @@ async fn read_rows(
                 found.extend(routed);
             }
         }
+        poison.has_records |= has_records;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::compare::{Comparison, Likeness};
 use crate::common::text::counted;
-use crate::records::Poison;
+use crate::records::{Poison, PoisonCause};
 
 #[derive(Debug, Default)]
 pub(super) struct PoisonRows {
@@ -10,6 +10,8 @@ pub(super) struct PoisonRows {
     pub(super) unsent: Vec<Poison>,
     /// Without computed columns, poison rows only get a warning, because scripts rely on `init`'s exit code.
     pub(super) has_computed: bool,
+    /// Other rows have become records, so a NULL payload is not the result of a misspelled member.
+    pub(super) has_records: bool,
 }
 
 impl PoisonRows {
@@ -19,13 +21,21 @@ impl PoisonRows {
             return;
         };
         let column = example.column.as_ref().map(|it| format!("column {it:?}: "));
+        let remedy = example.remedy.as_ref();
+        let remedy = remedy.map(|step| format!(". {} {}", step.instruction, step.text));
         comparison.remarks.push(format!(
-            "walpost cannot publish {} of the latest rows: {}{}",
+            "walpost cannot publish {} of the latest rows: {}{}{}",
             self.sent.len() + self.unsent.len(),
             column.unwrap_or_default(),
-            example.reason
+            example.reason,
+            remedy.unwrap_or_default()
         ));
-        comparison.rejects_sent_rows = self.has_computed && !self.sent.is_empty();
+        // No option of `init` permits a NULL payload, so the file is written for the operator to add that line.
+        comparison.rejects_sent_rows = self.has_computed
+            && self
+                .sent
+                .iter()
+                .any(|poison| poison.cause != PoisonCause::NullPayload || !self.has_records);
         if !self.sent.is_empty() && matches!(comparison.likeness, Likeness::Identical(_)) {
             comparison.likeness = Likeness::NotProven(format!(
                 "{} would be poison",

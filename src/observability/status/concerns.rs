@@ -49,7 +49,8 @@ pub(crate) enum ConcernKind {
     DeletedBeforePublication,
     /// The offset store no longer has the offset that the running connector has read or stored.
     LostOffset,
-    /// An event has become a tombstone, because it lacks the member that its payload is computed from.
+    /// An event has become a tombstone, because it lacks the member that its payload is computed from. Only a worker
+    /// of 0.10.0 reports this, and its status must be readable during a rolling upgrade.
     UnintendedTombstone,
     /// A key's last record may lack a large value that no longer exists.
     VanishedValue,

@@ -181,7 +181,6 @@ impl Pipeline {
             {
                 return Err(rejection.failure());
             }
-            self.tombstones.on_record(item, &change.record);
             self.sender.renew_if_late(&mut change.record, origin, now);
             if change.pending.is_none() {
                 topics.extend(self.sender.prepared_topic(&change.record, now));

@@ -15,7 +15,6 @@ mod recheck;
 mod sender;
 mod slot_guard;
 mod table_names;
-pub(super) mod tombstones;
 mod vanished;
 
 use std::sync::Arc;
@@ -50,7 +49,6 @@ use crate::source::row::{Change, Details, Event, Operation, Relation};
 use crate::source::{StreamFacts, Unfinished};
 use counters::DropReporter;
 use dead_letters::Unpublishable;
-use tombstones::TombstoneReporter;
 
 /// A buffered source of events: the slot or a snapshot.
 pub(super) trait EventSource {
@@ -121,7 +119,6 @@ pub(super) struct Pipeline {
     ownership: Ownership,
     table_log: TableLog,
     drop_reporter: DropReporter,
-    tombstones: TombstoneReporter,
     vanished: vanished::VanishedValues,
     poison: PoisonHandler,
     pub(super) guards: Guards,
@@ -178,7 +175,6 @@ impl Pipeline {
             ownership: context.ownership.clone(),
             table_log: context.table_log.clone(),
             drop_reporter: DropReporter::new(context),
-            tombstones: TombstoneReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
             guards,
             held: None,
@@ -332,7 +328,6 @@ impl Pipeline {
                 Err(rejection.failure())
             };
         }
-        self.tombstones.on_record(item, &record);
         self.sender.renew_if_late(&mut record, origin, now);
         let topic = pending
             .is_none()

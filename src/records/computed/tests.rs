@@ -112,10 +112,7 @@ fn members_are_copied_into_json_and_unescaped_in_text() {
         ("text=$${`a`.`a.b```}${a.esc}", "$true1"),
         ("json=${a|json}\n", DOCUMENT),
         ("json=${a.nil}", "null"),
-        ("json=${a.x}", "NULL"),
-        ("text=${a.x}", "NULL"),
         ("json=[${a.o.0},${a.o.y.x},${a.nil.0}]", "[null,null,null]"),
-        ("base64=${a.nil}", "NULL"),
         ("base64=YWJj\r\nZA==", "abcd"),
     ] {
         for type_name in ["json", "text"] {
@@ -289,4 +286,22 @@ fn any_accepted_json_template_gives_one_document() {
             &format!("{{\"b\":\"{text}\"}}"),
         );
     }
+}
+
+#[test]
+fn a_payload_of_an_absent_member_is_poison_unless_it_is_meant_or_in_an_envelope() {
+    let meant = [("transforms.o.route.tombstone.on.empty.payload", "true")];
+    let wrapped = [(
+        "transforms.o.table.fields.additional.placement",
+        "id:envelope",
+    )];
+    let document = Cell::Text(DOCUMENT.as_bytes());
+    for definition in ["json=${a.x}", "text=${a.x}", "base64=${a.nil}"] {
+        for cell in [document, Cell::Null] {
+            assert!(value(definition, "json", cell, &[]).contains("absent or null"));
+            assert_eq!(value(definition, "json", cell, &meant), "NULL");
+            assert_eq!(value(definition, "json", cell, &wrapped), "Struct{id=e-1}");
+        }
+    }
+    assert_eq!(value("json=${a}", "json", Cell::Null, &[]), "NULL");
 }

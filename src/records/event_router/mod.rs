@@ -7,6 +7,7 @@ mod event_time;
 mod exact;
 mod id_header;
 pub(super) mod json_headers;
+mod null_payload;
 pub(super) mod plain;
 mod trace;
 
@@ -29,6 +30,7 @@ use crate::config::{InvalidOp, Place, Router};
 use envelope::{Envelopes, Members};
 pub(crate) use id_header::id_header;
 use json_headers::JsonHeaders;
+pub(super) use null_payload::NullPayload;
 
 /// What a router looks up: columns of a table or members of a decoded message.
 #[derive(Debug, Clone, Copy)]
@@ -258,6 +260,7 @@ pub(super) struct RouterInput<'r, 'a> {
     pub(super) headers: Vec<DraftHeader<'a>>,
     /// The timestamp when no column gives one.
     pub(super) time_ms: i64,
+    pub(super) null_payload: NullPayload,
 }
 
 /// What a router does with an UPDATE.
@@ -290,6 +293,7 @@ pub(super) fn route<'a>(
         schema_name,
         mut headers,
         time_ms,
+        null_payload,
     } = event;
     let payload_at = require(roles.payload, &options.payload, "payload column")?;
     let timestamp_ms = event_time::of(options, roles, content, time_ms)?;
@@ -304,6 +308,10 @@ pub(super) fn route<'a>(
         trace::carry_on(&content.read(at, name, &Kind::String)?, &mut headers);
     }
     headers.push((Cow::Borrowed("id"), id));
+    // A logical message is never updated, and has no computed columns.
+    if matches!((content, &payload.value), (Content::Row(..), Value::Null)) {
+        null_payload.verify(options)?;
+    }
     let mut altered = false;
     let payload = expanded(options, state, payload, forms, &mut altered)?;
     let empty = payload.value.is_blank();

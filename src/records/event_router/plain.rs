@@ -164,6 +164,10 @@ impl Plain {
         time_ms: i64,
     ) -> Result<Slices<'a>, NotPlain> {
         let payload = self.payload.bytes(cell)?;
+        if payload.is_none() && !self.tombstone_on_empty {
+            // The long way decides whether it is poison.
+            return Err(NotPlain);
+        }
         let empty = payload.is_none_or(is_blank);
         let mut headers = SmallVec::new();
         headers.push(Header {

@@ -172,9 +172,11 @@ fn forwarder_options(guide: &str) -> Vec<&str> {
     words.map(|word| word.trim_matches('\'')).collect()
 }
 
-fn skip_snapshot(path: &Path) {
+fn complete_file(path: &Path) {
     let mut connector: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
     connector["config"]["snapshot.mode"] = "no_data".into();
+    // Watermill writes null for the payload of an empty message.
+    connector["config"]["transforms.outbox.route.tombstone.on.empty.payload"] = "true".into();
     fs::write(path, connector.to_string()).unwrap();
 }
 
@@ -207,12 +209,12 @@ fn its_consumer_receives_every_message_unchanged_across_a_cut_over_from_the_forw
         .says(&["sends only a part", "--computed"]);
     init(&scene, &[&options[..], &["--install"]].concat())
         .expect(0)
-        .says(&["identical for", "Keep the polling relay running"]);
-    skip_snapshot(&file(&scene));
+        .says(&["would be poison", "route.tombstone.on.empty.payload=true"])
+        .says(&["Keep the polling relay running"]);
+    complete_file(&file(&scene));
     writer.service.signal(Signal::CONT);
 
-    // Watermill writes null for the payload of an empty message.
-    let mut walpost = start(&scene).allowing_codes(&["payload_member_missing"]);
+    let mut walpost = start(&scene);
     writer.wait_for_more();
     receiver.wait_for_message(writer.messages().last().unwrap(), Sender::Forwarder);
     forwarder.stop();

@@ -98,44 +98,43 @@ fn a_start_rejects_the_columns_that_a_template_cannot_read() {
 }
 
 #[test]
-fn a_payload_without_its_member_is_a_tombstone_that_asks_for_attention_unless_it_is_meant() {
+fn a_payload_without_its_member_is_poison_until_the_file_asks_for_tombstones() {
     const MEANT: &str = "route.tombstone.on.empty.payload";
-    for is_meant in [false, true] {
-        let mut scene = Scene::bare("tombstone", Postgres::shared(), Kafka::shared());
-        scene.sql(
-            "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload jsonb)",
-        );
-        let worker = scene.worker();
-        let connector = scene
-            .connector()
-            .router("computed.json.v", "${payload.data}")
-            .router(PAYLOAD, "v")
-            .router(MEANT, &is_meant.to_string());
-        let checked = run_files(&["check"], &worker, &[&connector]).expect(0);
-        assert_eq!(checked.warnings().contains(MEANT), !is_meant);
+    let mut scene = Scene::bare("tombstone", Postgres::shared(), Kafka::shared());
+    scene.sql(
+        "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload jsonb)",
+    );
+    let worker = scene.worker();
+    let connector = scene
+        .connector()
+        .router("computed.json.v", "${payload.data}")
+        .router(PAYLOAD, "v");
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    scene.sql(
+        r#"insert into outbox values (1, 'order', 'k', '{"data":1}'), (2, 'order', 'k', '{}')"#,
+    );
+    walpost.expect_exit(
+        4,
+        &["absent or null", &format!("transforms.outbox.{MEANT}=true")],
+    );
+    assert_eq!(scene.records("order").len(), 1);
 
-        let mut walpost = Walpost::start(&worker, &[&connector]);
-        walpost.wait_streaming();
-        scene.sql(
-            r#"insert into outbox values (1, 'order', 'k', '{"data":1}'), (2, 'order', 'k', '{}'),
-               (3, 'order', 'k', '{}')"#,
-        );
-        let mut tail = scene.tail("order");
-        let values = Vec::from_iter(tail.exactly(3).iter().map(|it| it.value.as_deref()));
-        assert_eq!(values, [Some(&b"1"[..]), None, None]);
-        let status = walpost.get("/status").body;
-        assert_eq!(
-            status.contains("published as a tombstone"),
-            !is_meant,
-            "{status}"
-        );
-        if !is_meant {
-            walpost.allow_codes(&["payload_member_missing"]);
-            walpost.wait_complaint(&["event 2 of public.outbox", MEANT]);
-            // The start repeats the warning of `check`, and only the first event adds one.
-            walpost.wait_complaint(&["records_at_risk", "is one JSON member"]);
-            assert_eq!(walpost.complaints().len(), 2);
-        }
-        walpost.stop();
-    }
+    let meant = connector.clone().router(MEANT, "true");
+    let mut walpost = Walpost::start(&worker, &[&meant]);
+    let mut tail = scene.tail("order");
+    let values: Vec<_> = tail
+        .exactly(2)
+        .iter()
+        .map(|record| record.value.as_deref())
+        .collect();
+    assert_eq!(values, [Some(&b"1"[..]), None]);
+    walpost.stop();
+
+    // A tombstone that was published is not missing, although its row would be poison now.
+    let verify = ["verify", "--all", "--format", "json"];
+    let verified = run_files(&verify, &worker, &[&connector]).expect(0).json();
+    assert_eq!(counts(&verified), "published 2");
+    run_files(&["resend", "--id", "2"], &worker, &[&connector]).says(&["poison"]);
+    assert_eq!(scene.records("order").len(), 2);
 }

@@ -1,0 +1,40 @@
+//! Decides whether a row's NULL payload may be published. Consumers take it for the deletion of its key, which
+//! cannot be undone, so it is poison unless the application is known to have committed a NULL.
+
+use crate::config::Router;
+use crate::records::PoisonCause;
+use crate::records::problem::RowProblem;
+
+/// What a NULL in the stored payload of the current row proves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::records) enum NullPayload {
+    Committed,
+    /// The publication may have left out an update that has set the payload.
+    MayBeUpdated,
+    /// A comparison asks for the record that Debezium or an earlier release has published.
+    Unchecked,
+}
+
+impl NullPayload {
+    /// Call this for a row whose payload is NULL.
+    pub(super) fn verify(self, options: &Router) -> Result<(), RowProblem> {
+        if self == Self::Unchecked || !options.doubts_null_payloads() {
+            return Ok(());
+        }
+        let reason = if options.has_member_as_payload() {
+            "the member that the payload is computed from is absent or null, and a tombstone would delete \
+             the event's key downstream"
+        } else if self == Self::MayBeUpdated {
+            "the payload is NULL, but an update in the same transaction may have set it, because the \
+             publication has no updates or was altered after this event; a tombstone would delete the \
+             event's key downstream"
+        } else {
+            return Ok(());
+        };
+        Err(RowProblem {
+            cause: PoisonCause::NullPayload,
+            remedy: Some(Box::new(options.tombstone_step())),
+            ..RowProblem::column(&options.payload, reason)
+        })
+    }
+}
