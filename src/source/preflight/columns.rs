@@ -7,8 +7,11 @@ use tokio_postgres::types::{Kind, Type};
 use super::{Check, Severity};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::log::LogCode;
-use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
+use crate::config::{
+    NameAdjustment, Place, Router, SourceConnector, TransformKind, closest_spelling,
+};
 use crate::source::catalog::{Column, Table, TableName};
+use crate::source::publication::may_be_empty;
 use crate::source::tables::ProbeChain;
 
 const HEADERS: &str = "table.field.event.headers";
@@ -72,6 +75,7 @@ impl<'a> Check<'a> {
                     }
                 }
                 TableRouting::Unrouted(warning) if table.listed_parent.is_none() => {
+                    self.unrouted.push((table.oid, warning.clone()));
                     self.warnings.push(Diagnostic::from(warning));
                 }
                 TableRouting::ChangeEvents(_) => has_change_events = true,
@@ -83,8 +87,31 @@ impl<'a> Check<'a> {
         }
         for router in &routers {
             self.large_object(table, router);
+            self.outboxes.push((table.oid, router.options));
         }
         routers
+    }
+
+    /// A connector whose routers take none of its tables would drop every event, and confirm it to the slot.
+    pub(super) fn require_routed_table(&mut self, tables: &[Table]) {
+        if !self.routed.is_empty() {
+            return;
+        }
+        let dropped = self.unrouted.iter().find(|(oid, _)| {
+            tables
+                .iter()
+                .any(|table| table.oid == *oid && expects_events(self.connector, table))
+        });
+        let Some((_, warning)) = dropped else {
+            return;
+        };
+        let problem = Diagnostic::new("no router takes any of the connector's tables, so every row would be dropped")
+            .caused_by(Diagnostic::new(warning.clone()))
+            .detail(
+                "A predicate's pattern must match that whole topic name, which begins with topic.prefix. \
+                 Correct one of the two, and start the connector again.",
+            );
+        self.problem(LogCode::TableNotRouted, problem);
     }
 
     fn large_object(&mut self, table: &Table, router: &TableRouter<'_>) {
@@ -184,6 +211,18 @@ impl<'a> Check<'a> {
         (!filter.takes(&format!("{schema}.{table}.{}", column.name)))
             .then(|| "column.include.list or column.exclude.list leaves it out".into())
     }
+}
+
+/// Whether the rows of a selected table are meant to be events. A connector of only logical messages may select
+/// tables too: all of them by default, or one for its heartbeats.
+fn expects_events(connector: &SourceConnector, table: &Table) -> bool {
+    if !connector.decodes_messages() {
+        return true;
+    }
+    let has_payload = connector.routing.transforms.iter().any(|transform| {
+        matches!(&transform.kind, TransformKind::EventRouter(router) if table.column(&router.payload).is_some())
+    });
+    has_payload && !may_be_empty(connector)
 }
 
 /// What a property needs of its column's type.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::support::command::run_files;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 #[test]
@@ -251,30 +252,52 @@ fn session_settings_of_the_role_change_nothing() {
     assert_eq!(record.header("at"), Some("2026-01-02T03:04:05.678901Z"));
 }
 
-/// Only an empty payload is a tombstone.
 #[test]
-fn a_null_payload_is_a_tombstone_and_json_null_is_not() {
+fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was_written() {
+    const LINE: &str = "transforms.outbox.route.tombstone.on.empty.payload=true";
+    const NO_UPDATES: &str = "has no updates, so an update in the transaction";
+    const INSERT: &str = "insert into outbox (aggregatetype, aggregateid, payload) values";
     let mut scene = Scene::new("delivery");
-    let _walpost = scene.start();
-    scene.sql(
-        "insert into outbox (aggregatetype, aggregateid, payload) values
-         ('order', 'a', null), ('order', 'b', 'null'), ('order', 'c', '{}')",
-    );
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create table keyless (n int);
+         create publication {name} for table outbox, keyless with (publish = 'insert')"
+    ));
+    let worker = scene.worker();
+    let connector = scene
+        .connector()
+        .set("publication.autocreate.mode", "disabled");
+    let check = || run_files(&["check"], &worker, &[&connector]).expect(0);
+    let checked = check().warns(&[NO_UPDATES, "public.keyless", LINE]);
+    assert_eq!(checked.scripts("has no updates"), [""; 0]);
+    scene.sql(&format!("alter publication {name} drop table keyless"));
+    let [add_updates] = check().scripts("has no updates").try_into().unwrap();
+
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    scene.sql(&format!(
+        "{INSERT} ('order', 'late', null); update outbox set payload = '1'"
+    ));
+    walpost.expect_exit(4, &["the payload is NULL", LINE]);
+    // The slot still lacks that update.
+    scene.sql(&add_updates);
+    walpost.again().expect_exit(4, &["the payload is NULL"]);
+
+    let tolerant = connector.clone().set("errors.tolerance", "all");
+    let mut walpost = Walpost::start(&worker, &[&tolerant]).allowing_any_warning();
+    walpost.wait_streaming();
+    scene.sql(&format!(
+        "{INSERT} ('order', 'k', null), ('order', 'k', 'null'), ('order', 'k', '{{}}')"
+    ));
     let mut tail = scene.tail("order");
-    let records = tail.exactly(3);
-    let value = |key: &str| {
-        let record = records
-            .iter()
-            .find(|record| record.key_text() == key)
-            .unwrap();
-        record
-            .value
-            .as_deref()
-            .map(|value| String::from_utf8(value.to_vec()).unwrap())
-    };
-    assert_eq!(value("a"), None);
-    assert_eq!(value("b").as_deref(), Some("null"));
-    assert_eq!(value("c").as_deref(), Some("{}"));
+    let values: Vec<_> = tail
+        .exactly(3)
+        .iter()
+        .map(|record| record.value.as_deref())
+        .collect();
+    assert_eq!(values, [None, Some(&b"null"[..]), Some(b"{}")]);
+    walpost.stop();
+    assert!(!check().text().contains("has no updates"));
 }
 
 /// They go to any partition, so somebody must be able to see that there are some.

@@ -101,6 +101,12 @@ fn a_table_that_no_predicate_matches_is_reported_once_and_counted() {
         .warns(&[&format!("{UNROUTED} public.other")]);
     assert_eq!(report.text().matches(UNROUTED).count(), 1);
 
+    let mismatched = connector.clone().set("predicates.p.pattern", "event");
+    Walpost::start(&scene.worker(), &[&mismatched]).expect_exit(
+        2,
+        &["no router takes any of the connector's tables", UNROUTED],
+    );
+
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing(UNROUTED);
     walpost.wait_streaming();
     walpost.wait_complaint(&[UNROUTED, "public.other"]);
