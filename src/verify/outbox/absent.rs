@@ -46,7 +46,7 @@ pub(super) async fn find_absent(
                 Routed::Dropped => counts.dropped += 1,
                 Routed::Poison => counts.unrouted += 1,
                 Routed::Record(record) => {
-                    record.fingerprints().for_each(|it| expected.add(it));
+                    record.proofs().for_each(|it| expected.add(it));
                     counts.tables_with_records.resize(table_rules.len(), false);
                     counts.tables_with_records[row.table] = true;
                     from_ms = from_ms.min(table_rules[row.table].earliest_record_ms(row));

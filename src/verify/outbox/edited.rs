@@ -1,7 +1,7 @@
 //! Finds delivered rows that an update, a migration or another converter has changed since.
 //!
-//! Unless an id is a UUID, its record must also have the row's key and value, so such rows look absent. But a
-//! record with the same id and key may also be another table's, or be from before a sequence restarted.
+//! The record of an unsent row, or of one without a UUID, must have the row's key and value, so such rows look absent.
+//! But a record with the same id and key may also be another table's, or be from before a sequence restarted.
 //!
 //! Unless history has forked, such a record may be the row's. If the times do not prove that, a recovery needs
 //! `--force`. A verification calls the row unknown, unless the record precedes it. It does so too for a row that
@@ -17,7 +17,7 @@ use rdkafka::message::BorrowedMessage;
 use super::Comparison;
 use super::bounded::{HashFilter, HashRange, RangeMap, RowSet};
 use super::decision::{Rules, TableRules};
-use super::fingerprints::{Fingerprints, is_uuid};
+use super::fingerprints::Fingerprints;
 use super::rows::{Row, id_and_key};
 use super::state::{AbsenceReason, RowDecision, RowState};
 use crate::common::error::Failure;
@@ -53,8 +53,11 @@ impl EditedRows {
         is_wanted: impl Fn(&Row) -> bool,
     ) -> Result<Self, Failure> {
         let mut edited = Self::default();
-        let has_only_uuids = comparison.tables.iter().all(|it| it.columns.has_uuid_ids());
-        if has_only_uuids || (rules.is_recovery && !rules.ids_are_stable) {
+        let ids_suffice = comparison
+            .tables
+            .iter()
+            .all(|table| table.columns.has_uuid_ids() && table.unsent_condition.is_none());
+        if ids_suffice || (rules.is_recovery && !rules.ids_are_stable) {
             return Ok(edited);
         }
         let is_open =
@@ -157,10 +160,10 @@ impl Shared {
                 from_ms,
                 newest_ms,
                 move |newest_ms, record, id, _| {
-                    let hash = self
-                        .of_record(record, id)
-                        .filter(|it| wanted.may_contain(*it));
-                    if let Some(ms) = hash.and_then(|hash| newest_ms.entry(hash)) {
+                    let hash = self.of_record(record, id);
+                    if wanted.may_contain(hash)
+                        && let Some(ms) = newest_ms.entry(hash)
+                    {
                         *ms = record.timestamp().to_millis().unwrap_or(i64::MAX).max(*ms);
                     }
                 },
@@ -183,11 +186,11 @@ impl Shared {
     fn of_row(self, row: &Row, id: &str) -> Option<u64> {
         match self {
             Self::IdAndKey => row.record()?.id_and_key,
-            Self::Id => row.record().and(hash_of_id(id)),
+            Self::Id => row.record()?.is_found_by_content().then(|| hash_of_id(id)),
         }
     }
 
-    fn of_record(self, record: &BorrowedMessage<'_>, id: &str) -> Option<u64> {
+    fn of_record(self, record: &BorrowedMessage<'_>, id: &str) -> u64 {
         match self {
             Self::IdAndKey => id_and_key(record.topic(), id, record.key()),
             Self::Id => hash_of_id(id),
@@ -195,8 +198,8 @@ impl Shared {
     }
 }
 
-fn hash_of_id(id: &str) -> Option<u64> {
-    (!is_uuid(id)).then(|| FixedState::default().hash_one(id))
+fn hash_of_id(id: &str) -> u64 {
+    FixedState::default().hash_one(id)
 }
 
 /// What a recovery does with a row whose id and key have a record with another value, written at `record_ms`

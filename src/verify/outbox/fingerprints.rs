@@ -1,7 +1,8 @@
 //! What makes a record the record of a row, and a set of millions of those in 7 bytes each.
 //!
-//! A row is mistaken for an earlier event if it reuses a UUID, or another id with the same key and payload. So is a
-//! row whose sequence id and key another producer writes to the topic while the row's transaction is open.
+//! A row is mistaken for an earlier event if it reuses that event's id, key and payload. Unless a marker shows that
+//! the row is unsent, a reused UUID suffices. A row is also mistaken if another producer writes its sequence id and
+//! key to the topic while the row's transaction is open.
 
 use std::hash::BuildHasher as _;
 
@@ -33,6 +34,18 @@ impl Fingerprint {
     pub(super) fn of(topic: &str, id: &str, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
         let content = (!is_uuid(id)).then_some((key, value));
         Self(FixedState::default().hash_one((topic, id, content)) & !SEEN)
+    }
+
+    /// Hashes the key and value of a record whose id is a UUID too, for an unsent row that may have reused the id.
+    /// `None` for another id, whose content counts in [`Fingerprint::of`]. This hash is never stored.
+    pub(super) fn of_content(
+        topic: &str,
+        id: &str,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> Option<Self> {
+        is_uuid(id)
+            .then(|| Self(FixedState::default().hash_one((topic, id, Some((key, value)))) & !SEEN))
     }
 
     pub(super) fn from_stored(value: u64) -> Self {
@@ -234,6 +247,10 @@ mod tests {
         let uuid = "0192f0c1-0000-7000-8000-000000000000";
         assert_eq!(of(uuid, b"a"), of(uuid, b"b"));
         assert_ne!(of("7", b"a"), of("7", b"b"));
+        let content = |id, value: &[u8]| Fingerprint::of_content("t", id, Some(b"k"), Some(value));
+        assert_ne!(content(uuid, b"a"), content(uuid, b"b"));
+        assert_ne!(content(uuid, b"a"), Some(of(uuid, b"a")));
+        assert_eq!(content("7", b"a"), None);
     }
 
     #[test]

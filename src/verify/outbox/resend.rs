@@ -204,7 +204,7 @@ async fn read_topics(
 fn fingerprints(rows: &[&Row]) -> Fingerprints {
     let mut fingerprints = Fingerprints::default();
     for record in rows.iter().filter_map(|row| row.record()) {
-        for fingerprint in record.fingerprints() {
+        for fingerprint in record.proofs() {
             fingerprints.add(fingerprint);
         }
     }

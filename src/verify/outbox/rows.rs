@@ -23,8 +23,8 @@ use crate::records::{Conversion, Form, Item, PoisonCause, RecordBuilder, timesta
 use crate::registry::Resolver;
 use crate::source::row::{Change, Event, Operation, Relation};
 use crate::source::{
-    OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace, Selection,
-    UndeliveredChanges,
+    OutboxReader, PublishedUpdates, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace,
+    Selection, UndeliveredChanges,
 };
 
 #[derive(Debug, Clone)]
@@ -52,11 +52,14 @@ pub(crate) struct RoutedRecord {
     pub(super) fingerprint: Fingerprint,
     /// Of the record's other forms, which Kafka may have instead.
     pub(super) other_forms: [Option<Fingerprint>; 2],
+    /// For an unsent row with a UUID, [`Fingerprint::of_content`] of each form. The application may have reused the
+    /// row, so a record with its id proves nothing.
+    pub(super) contents: Option<[Option<Fingerprint>; 3]>,
     /// The index of the record's topic in [`RowRouter::topic_names`].
     pub(super) topic: usize,
     /// A hash of topic and key.
     pub(super) key: Option<u64>,
-    /// A hash of the record's topic, event id and key, without its value; `None` if the id is a UUID.
+    /// A hash of the record's topic, event id and key, without its value; `None` if its UUID identifies it.
     pub(super) id_and_key: Option<u64>,
     /// A number that gives the record's partition, modulo the topic's partition count; `None` if any
     /// partition is possible.
@@ -113,9 +116,25 @@ pub(super) enum RowForm {
 }
 
 impl RoutedRecord {
-    /// A Kafka record with any of these is the row's.
+    /// A Kafka record with any of these belongs to the row.
     pub(super) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         std::iter::once(self.fingerprint).chain(self.other_forms.into_iter().flatten())
+    }
+
+    /// Whether only a record with the same key and value proves that the row is published.
+    pub(super) fn is_found_by_content(&self) -> bool {
+        self.id_and_key.is_some()
+    }
+
+    /// A Kafka record with any of these proves that the row is published.
+    pub(super) fn proofs(&self) -> impl Iterator<Item = Fingerprint> + use<> {
+        self.proof_of_each_form().into_iter().flatten()
+    }
+
+    pub(super) fn proof_of_each_form(&self) -> [Option<Fingerprint>; 3] {
+        let [second, third] = self.other_forms;
+        self.contents
+            .unwrap_or([Some(self.fingerprint), second, third])
     }
 }
 
@@ -147,9 +166,9 @@ pub(super) fn topic_and_key(topic: &str, key: &[u8]) -> u64 {
 }
 
 /// A hash of a record's topic, event id and key, which ignores the key's JSON quotes and schema
-/// envelope. `None` if the id is a UUID, which identifies its record by itself.
-pub(super) fn id_and_key(topic: &str, id: &str, key: Option<&[u8]>) -> Option<u64> {
-    (!is_uuid(id)).then(|| FixedState::default().hash_one((topic, id, key.map(decode_event_id))))
+/// envelope.
+pub(super) fn id_and_key(topic: &str, id: &str, key: Option<&[u8]>) -> u64 {
+    FixedState::default().hash_one((topic, id, key.map(decode_event_id)))
 }
 
 /// Compares two values; `Equal` unless both are set.
@@ -175,7 +194,7 @@ impl Row {
 
     pub(super) fn is_published(&self, absent: &Fingerprints) -> bool {
         self.record()
-            .is_some_and(|record| !record.fingerprints().all(|it| absent.contains(it)))
+            .is_some_and(|record| !record.proofs().all(|it| absent.contains(it)))
     }
 }
 
@@ -255,7 +274,10 @@ impl RowRouter {
         let reading = self.route(selections, form, |row, id, id_column| {
             let lacks_content =
                 form == RowForm::Brief && selections[row.table].table.is_brief_without_content();
-            is_exact &= !lacks_content || (row.record().is_some() && is_uuid(id));
+            is_exact &= !lacks_content
+                || row
+                    .record()
+                    .is_some_and(|record| !record.is_found_by_content());
             visit(row, id, id_column);
         });
         reading.await.map(|()| is_exact)
@@ -301,6 +323,10 @@ impl RowRouter {
                     let mut table = table.await?;
                     self.reader
                         .allow_omitted_columns(&relation, &mut table.facts);
+                    if form == RowForm::Brief {
+                        // A brief row may have NULL in place of its payload.
+                        table.published_updates = PublishedUpdates::All;
+                    }
                     self.records.builder.bind_resolved(&relation, &table)?;
                     continue;
                 }
@@ -320,7 +346,8 @@ impl RowRouter {
                 0
             };
             let id_column = id_positions[details.selection].and_then(|at| change.new_text(at));
-            let routing = self.records.route(&item, |routed, id| {
+            let is_unsent = self.connector.recovery.unsent_condition.is_some() && !details.is_sent;
+            let routing = self.records.route(&item, is_unsent, |routed, id| {
                 visit(&row(&details, letter, routed), id, id_column);
             });
             routing.await?;
@@ -359,8 +386,10 @@ impl RowRouter {
                         table: change.relation.oid,
                         commit: change.commit,
                     };
+                    // Rows are matched with these events by their ids.
+                    let is_unsent = false;
                     records
-                        .route(&item, |routed, _| {
+                        .route(&item, is_unsent, |routed, _| {
                             visit(SlotItem::Event(routed, letter, origin))
                         })
                         .await?;
@@ -404,10 +433,11 @@ impl RecordRouter {
         )
     }
 
-    /// Passes what becomes of `item`, and its event id, to `emit`.
+    /// Passes what becomes of `item`, and its event id, to `emit`. `is_unsent`: a marker says so of its row.
     async fn route(
         &mut self,
         item: &Item<'_>,
+        is_unsent: bool,
         emit: impl FnOnce(Routed, &str),
     ) -> Result<(), Failure> {
         let now_ms = self.digester.now_ms;
@@ -416,7 +446,8 @@ impl RecordRouter {
         let converted = match builder.convert(item, now_ms) {
             Ok(Conversion::Record(record, None)) if !expands_payloads => {
                 let is_poison = false;
-                self.digester.digest(&record, &[], is_poison, emit);
+                self.digester
+                    .digest(&record, &[], is_poison, is_unsent, emit);
                 return Ok(());
             }
             Ok(Conversion::Record(record, pending)) => Ok(Some((record.into_owned(), pending))),
@@ -427,12 +458,14 @@ impl RecordRouter {
             Ok(incomplete) => incomplete,
             Err(poison) => {
                 let mut forms = Vec::new();
-                if expands_payloads {
+                if expands_payloads || poison.cause == PoisonCause::NullPayload {
                     forms = lossy_forms(builder, &mut self.resolver, item, now_ms).await?;
                 }
                 let is_poison = true;
                 match forms.first() {
-                    Some(record) => self.digester.digest(record, &forms, is_poison, emit),
+                    Some(record) => self
+                        .digester
+                        .digest(record, &forms, is_poison, is_unsent, emit),
                     None => emit(Routed::Poison, &poison.event_id.unwrap_or_default()),
                 }
                 return Ok(());
@@ -453,11 +486,12 @@ impl RecordRouter {
         let mut forms = Vec::new();
         let is_poison = rejection.is_some_and(|poison| poison.cause == PoisonCause::Unpublishable);
         if (is_poison || builder.may_have_other_form())
-            && !is_uuid(&self.digester.event_id(&record))
+            && (is_unsent || !is_uuid(&self.digester.event_id(&record)))
         {
             forms = lossy_forms(builder, &mut self.resolver, item, now_ms).await?;
         }
-        self.digester.digest(&record, &forms, is_poison, emit);
+        self.digester
+            .digest(&record, &forms, is_poison, is_unsent, emit);
         Ok(())
     }
 }
@@ -520,6 +554,7 @@ impl RecordDigester {
         record: &Record<'_>,
         forms: &[Record<'_>],
         is_poison: bool,
+        is_unsent: bool,
         emit: impl FnOnce(Routed, &str),
     ) {
         let id = self.event_id(record);
@@ -536,16 +571,29 @@ impl RecordDigester {
         let fingerprint = of_forms.next().unwrap_or(own);
         let second = of_forms.find(|other| *other != fingerprint);
         let third = (own != fingerprint && Some(own) != second).then_some(own);
+        let has_uuid = is_uuid(&id);
+        let contents = (is_unsent && has_uuid).then(|| {
+            [Some(record), forms.first(), forms.get(1)].map(|form| {
+                let form = form?;
+                Fingerprint::of_content(
+                    &form.topic,
+                    &id,
+                    form.key.as_deref(),
+                    form.value.as_deref(),
+                )
+            })
+        });
         let topic = &*record.topic;
         let key = record.key.as_deref();
         let by_key = key.and_then(|key| self.partitioner.hash(key));
         let routed = RoutedRecord {
             fingerprint,
             other_forms: [second, third],
+            contents,
             topic: self.topic_index(topic),
             key: key.map(|key| topic_and_key(topic, key)),
             partition: record.partition.map(i32::unsigned_abs).or(by_key),
-            id_and_key: id_and_key(topic, &id, key),
+            id_and_key: (is_unsent || !has_uuid).then(|| id_and_key(topic, &id, key)),
             size: record.size(),
             is_tombstone: record.value.is_none(),
             column_timestamp_ms: record.timestamp_ms.filter(|ms| *ms != self.now_ms),

@@ -38,6 +38,8 @@ const UNKNOWN_TOPIC_POLL: Duration = Duration::from_millis(250);
 pub(super) struct Topics {
     reader: Arc<TopicReader>,
     pub(super) id_header: String,
+    /// A marker shows which rows are unsent, so records are also hashed by [`content_fingerprint`].
+    pub(super) compares_content: bool,
     /// A column sets the records' timestamps, so they say nothing about when a record was written.
     has_column_timestamps: bool,
     /// The lowest record timestamp that a column sets among the compared rows, if scans may start there.
@@ -82,6 +84,7 @@ impl Topics {
         Ok(Self {
             reader: Arc::new(TopicReader::open(&connector.delivery.producer, &client_id)?),
             id_header,
+            compares_content: connector.recovery.unsent_condition.is_some(),
             has_column_timestamps: connector
                 .routing
                 .transforms
@@ -133,13 +136,18 @@ impl Topics {
     ) -> Result<Fingerprints, Failure> {
         expected.sort();
         let state = (expected, self.take_unmatched());
+        let compares_content = self.compares_content;
         let scan = self.read(
             topics,
             from_ms,
             state,
             move |state, record, id, fingerprint| {
                 let (expected, unmatched) = state;
+                let has_unsent_row = compares_content
+                    && content_fingerprint(record, id)
+                        .is_some_and(|content| expected.mark_seen(content) == Some(true));
                 if expected.mark_seen(fingerprint) == Some(false)
+                    && !has_unsent_row
                     && unmatched_from_ms
                         .is_some_and(|ms| record.timestamp().to_millis() >= Some(ms))
                     && unmatched.len() < UNMATCHED_MAX
@@ -509,6 +517,11 @@ impl Topics {
             outcome.map_err(|error| Failure::internal("read the event topics").caused_by(error));
         outcome?.map_err(explain_missing_acl)
     }
+}
+
+/// [`Fingerprint::of_content`] of a record with the event id `id`.
+pub(super) fn content_fingerprint(record: &impl rdkafka::Message, id: &str) -> Option<Fingerprint> {
+    Fingerprint::of_content(record.topic(), id, record.key(), record.payload())
 }
 
 pub(super) fn event_id<'r>(record: &'r BorrowedMessage<'_>, header: &str) -> Option<Cow<'r, str>> {

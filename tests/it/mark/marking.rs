@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
-use crate::support::{Postgres, Relay, Walpost, consumer, postgres, wait};
+use crate::support::{Postgres, Relay, Walpost, consumer, postgres, verification, wait};
 
 const MARK: &str = "UPDATE outbox SET sent_at = now(), marks = marks + 1 WHERE id = ANY (:ids)";
 const CANNOT_MARK: &str = "cannot mark delivered rows";
@@ -92,7 +92,10 @@ fn a_snapshot_has_only_unsent_rows_and_a_clean_stop_leaves_no_delivered_row_unma
         let mut walpost = start(&outbox);
         outbox.insert(10..=5_000);
         outbox.catch_up();
-        outbox.insert(5_001..=5_010);
+        outbox.scene.sql(&format!(
+            "{}; update outbox set payload = jsonb_build_object('n', version) where version > 5000",
+            insert("outbox", 5_001..=5_010).replace("jsonb_build_object('n', n)", "'{}'")
+        ));
         outbox.catch_up();
         let dropped = [("reason", "update")];
         let metrics = walpost.metrics();
@@ -262,7 +265,34 @@ fn rows_that_a_crash_left_unmarked_are_marked_after_the_restart() {
         wait_unsent(&mut outbox, &[]);
         walpost.stop();
         outbox.assert_exactly(1..=6);
+        if has_condition && !exactly_once {
+            assert_reused_row_is_missing_until_it_is_published(outbox);
+        }
     }
+}
+
+/// The outbox has UUIDs, and the marked events 1 to 6.
+fn assert_reused_row_is_missing_until_it_is_published(outbox: Outbox) {
+    let mut outbox = outbox.set("verify.interval.ms", "1000");
+    let mut walpost = outbox.start();
+    verification::through_now(&mut walpost);
+    outbox.scene.sql(
+        r#"update outbox set payload = '{"n": 7}', sent_at = null where version = 1;
+           update outbox set sent_at = null where version = 2"#,
+    );
+    verification::wait_for(&mut walpost, |status| {
+        status["verification"]["missing_events"] == 1
+    });
+    outbox.catch_up();
+    walpost.kill();
+    let mut walpost = outbox.start();
+    wait_unsent(&mut outbox, &[1]);
+    walpost.stop();
+    let found = counts(&outbox.json(&["verify", "--all"], 3));
+    assert_eq!(found, "published 5, missing 1");
+    outbox.run(&["verify", "--all", "--repair"]).expect(0);
+    assert_eq!(unsent(&mut outbox), [0; 0]);
+    assert_eq!(outbox.scene.records("order").len(), 7);
 }
 
 #[test]

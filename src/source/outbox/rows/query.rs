@@ -294,7 +294,7 @@ pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> Str
         }
     };
     let extras = Extra::OF_ONE_ROW.map(|extra| match extra {
-        Extra::TableOid | Extra::Xmin | Extra::Time | Extra::CommitTime => {
+        Extra::TableOid | Extra::Xmin | Extra::Time | Extra::CommitTime | Extra::Sent => {
             extra.sql(table, has_commit_times)
         }
         _ => "NULL".to_owned(),

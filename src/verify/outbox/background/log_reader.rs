@@ -15,7 +15,7 @@ use crate::common::record::FastMap;
 use crate::kafka::{Offsets, ScanStart, ScannedPartition, TopicReader};
 use crate::offset::{LogAnchor, ReadPartition};
 use crate::verify::outbox::fingerprints::Fingerprint;
-use crate::verify::outbox::topics::event_id;
+use crate::verify::outbox::topics::{content_fingerprint, event_id};
 
 /// How many offsets before the end of a newly followed partition to look for its last record. Transaction
 /// markers take offsets too.
@@ -39,6 +39,7 @@ pub(super) struct LogToRead {
 pub(super) struct LogReader {
     pub(super) logs: BTreeMap<String, LogToRead>,
     pub(super) id_header: String,
+    pub(super) compares_content: bool,
     pub(super) anchors: Anchors,
     pub(super) recent: RecentRecords,
 }
@@ -95,6 +96,11 @@ impl LogReader {
                     one.on_record(record.offset(), checksum(record, &self.id_header));
                 }
                 if let Some(id) = event_id(record, &self.id_header) {
+                    if self.compares_content
+                        && let Some(content) = content_fingerprint(record, &id)
+                    {
+                        self.recent.add(content);
+                    }
                     let record = Fingerprint::of(topic, &id, record.key(), record.payload());
                     self.recent.add(record);
                 }

@@ -240,6 +240,7 @@ impl Follower {
         let mut log_reader = LogReader {
             logs: names.iter().filter_map(to_read).collect(),
             id_header: topics.id_header.clone(),
+            compares_content: topics.compares_content,
             anchors,
             recent,
         };

@@ -121,7 +121,7 @@ impl Batch {
             self.has_poison = true;
             return;
         };
-        record.fingerprints().for_each(|it| self.absent.add(it));
+        record.proofs().for_each(|it| self.absent.add(it));
         self.topics.insert(record.topic);
         let column_ms = record.column_timestamp_ms.unwrap_or(i64::MAX);
         self.earliest_column_ms = self.earliest_column_ms.min(column_ms);
@@ -156,8 +156,10 @@ impl Filter<'_> {
             time_us: row.order.time_us,
             event: event_key(&table.label, id_column.unwrap_or_default()),
             fingerprint,
-            has_recent_record: is_recent(fingerprint)
-                || record.is_some_and(|record| record.fingerprints().any(is_recent)),
+            has_recent_record: match record {
+                Some(record) => record.proofs().any(is_recent),
+                None => is_recent(fingerprint),
+            },
             is_sent: table.unsent_condition.as_ref().map(|_| row.order.is_sent),
             column_timestamp_ms: record.and_then(|record| record.column_timestamp_ms),
             is_log_lost: record.is_some_and(|record| self.lost.contains(&record.topic)),

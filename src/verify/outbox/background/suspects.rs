@@ -17,8 +17,8 @@ use crate::common::error::{Class, Failure};
 use crate::common::xid::FullXid;
 use crate::source::{Condition, Selection};
 use crate::verify::outbox::decision::{Evidence, Rules, TableRules, Topic};
-use crate::verify::outbox::fingerprints::{Fingerprint, Fingerprints, is_uuid};
-use crate::verify::outbox::rows::{Row, topic_and_key};
+use crate::verify::outbox::fingerprints::{Fingerprint, Fingerprints};
+use crate::verify::outbox::rows::{RoutedRecord, Row, topic_and_key};
 use crate::verify::outbox::topics::LastOfKey;
 use crate::verify::outbox::{AbsenceReason, RowState, SCAN_MARGIN_MS, letters};
 
@@ -31,7 +31,8 @@ const TOMBSTONES_KEPT: usize = 450_000;
 
 pub(super) struct Suspect {
     facts: RowFacts,
-    other_forms: [Option<Fingerprint>; 2],
+    proofs: [Option<Fingerprint>; 3],
+    is_found_by_content: bool,
     id: Box<str>,
     /// The index of the row's topic in the router's list; `None` for a poison row.
     topic: Option<usize>,
@@ -109,7 +110,11 @@ impl Suspect {
     pub(super) fn new(facts: RowFacts, row: &Row, id: &str) -> Self {
         Self {
             facts,
-            other_forms: row.record().map_or([None; 2], |record| record.other_forms),
+            proofs: match row.record() {
+                Some(record) => record.proof_of_each_form(),
+                None => [Some(facts.fingerprint), None, None],
+            },
+            is_found_by_content: row.record().is_some_and(RoutedRecord::is_found_by_content),
             id: id.into(),
             topic: row.record().map(|record| record.topic),
             key: row.record().and_then(|record| record.key),
@@ -117,7 +122,7 @@ impl Suspect {
     }
 
     fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        std::iter::once(self.facts.fingerprint).chain(self.other_forms.into_iter().flatten())
+        self.proofs.into_iter().flatten()
     }
 }
 
@@ -244,7 +249,7 @@ fn identity(class: RowClass, names: &[String], row: &Suspect) -> Option<u64> {
         RowClass::New | RowClass::NewByStatistics | RowClass::Old | RowClass::Undated => {
             Some(hash_identity("", &row.id, None))
         }
-        RowClass::Questioned if !is_uuid(&row.id) => {
+        RowClass::Questioned if row.is_found_by_content => {
             Some(hash_identity(&names[row.topic?], &row.id, row.key))
         }
         _ => None,

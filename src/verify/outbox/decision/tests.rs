@@ -58,6 +58,7 @@ impl Case {
             key: Some(7),
             partition: Some(7),
             other_forms: [None; 2],
+            contents: None,
             id_and_key: None,
             size: 100,
             column_timestamp_ms: None,

@@ -16,6 +16,7 @@ use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::judge::Judge;
 use super::letters::LetteredEvent;
 use super::rows::Row;
+use super::topics::content_fingerprint;
 use super::{Comparison, RowState, SCAN_MARGIN_MS, letters};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
@@ -345,12 +346,7 @@ impl<'a> Locator<'a> {
             let records = self
                 .search(request.query, rows, topics.clone(), from_ms)
                 .await?;
-            let mut absent = Fingerprints::default();
-            let expected = rows.iter().flat_map(|(row, _)| fingerprints_of(row));
-            for fingerprint in expected.filter(|it| !records.contains_key(it)) {
-                absent.add(fingerprint);
-            }
-            absent.sort();
+            let absent = absent_proofs(rows, &records);
             let states = self.states(rows, &absent, &tables, &rules).await?;
             if !states.iter().any(in_doubt) {
                 return Ok((states, records));
@@ -407,9 +403,8 @@ impl<'a> Locator<'a> {
             RecordSearch::visit,
         );
         let records = by_fingerprint(search.await?)?;
-        let has_all = rows.iter().all(|(row, _)| {
-            fingerprints_of(row).any(|fingerprint| records.contains_key(&fingerprint))
-        });
+        let absent = absent_proofs(rows, &records);
+        let has_all = rows.iter().all(|(row, _)| row.is_published(&absent));
         Ok(has_all.then_some(records))
     }
 
@@ -489,6 +484,22 @@ fn by_fingerprint(search: RecordSearch) -> Result<Records, Failure> {
         records.entry(found.fingerprint).or_default().push(found);
     }
     Ok(records)
+}
+
+/// The proofs of `rows` that none of the `records` provides.
+fn absent_proofs(rows: &[(Row, String)], records: &Records) -> Fingerprints {
+    let mut found: HashSet<Fingerprint> = records.keys().copied().collect();
+    for copy in records.values().flatten() {
+        found.extend(content_fingerprint(&copy.record, &copy.id));
+    }
+    let mut absent = Fingerprints::default();
+    for record in rows.iter().filter_map(|(row, _)| row.record()) {
+        for proof in record.proofs().filter(|proof| !found.contains(proof)) {
+            absent.add(proof);
+        }
+    }
+    absent.sort();
+    absent
 }
 
 fn fingerprints_of(row: &Row) -> impl Iterator<Item = Fingerprint> {

@@ -180,6 +180,7 @@ impl World {
                 key: Some(event.key),
                 partition: Some(hash(event.key)),
                 other_forms: [None; 2],
+                contents: None,
                 id_and_key: None,
                 size: 1,
                 column_timestamp_ms: Some(event.column_timestamp_ms),
