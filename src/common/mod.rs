@@ -20,6 +20,8 @@ pub(crate) mod lsn;
 #[cfg(debug_assertions)]
 pub(crate) mod pause;
 pub(crate) mod record;
+#[cfg(test)]
+pub(crate) mod recorded;
 pub(crate) mod redact;
 #[cfg(feature = "sabotage")]
 pub(crate) mod sabotage;

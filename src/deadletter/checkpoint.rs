@@ -149,7 +149,8 @@ mod tests {
     use rdkafka::message::OwnedMessage;
 
     use super::*;
-    use crate::deadletter::{Audit, LetterId};
+    use crate::common::recorded;
+    use crate::deadletter::{Audit, Letter, LetterId};
 
     fn record(offset: i64, time_ms: i64, value: &str) -> OwnedMessage {
         let time = Timestamp::CreateTime(time_ms);
@@ -202,5 +203,53 @@ mod tests {
             .collect();
         offsets.sort_unstable();
         assert_eq!(offsets, [5, 6]);
+    }
+
+    /// A topic of a recorded deployment.
+    fn recorded_topic(deployment: &serde_json::Value, suffix: &str) -> Vec<OwnedMessage> {
+        (0..)
+            .zip(recorded::records(deployment, suffix))
+            .map(|(offset, stored)| {
+                let time_ms = stored["timestamp"].as_i64().unwrap();
+                record(offset, time_ms, stored["value"].as_str().unwrap())
+            })
+            .collect()
+    }
+
+    #[test]
+    fn the_checkpoint_of_every_release_has_the_result_of_reading_both_topics() {
+        for deployment in recorded::deployments("dead-letters.json") {
+            let connector = deployment["name"].as_str().unwrap();
+            let mut audits = recorded_topic(&deployment, "-dlq.audit");
+            let last = audits.pop().unwrap();
+            let text = std::str::from_utf8(last.payload().unwrap()).unwrap();
+            let stored = LetterCheckpoint::decode(text.as_bytes(), connector).unwrap();
+            let tally = &stored.tally;
+            let mut pending: Vec<(i32, i64)> = tally.ledger.pending().collect();
+            pending.sort_unstable();
+            assert_eq!(pending, [(0, 0), (0, 102)]);
+            assert_eq!((tally.replayed, tally.discarded), (1, 100));
+
+            let mut read = LetterCheckpoint::default();
+            read.letters.topic_id = stored.letters.topic_id;
+            read.audit.topic_id = stored.audit.topic_id;
+            for record in recorded_topic(&deployment, "-dlq") {
+                let letter = Letter::decode(record.payload().unwrap()).unwrap();
+                read.tally.ledger.add(letter.id(), 0, record.offset());
+                read.letters.advance(&record, 0);
+            }
+            for record in audits {
+                let audit = Audit::decode(record.payload().unwrap()).unwrap();
+                read.tally.add_audit(&audit);
+                read.audit.advance(&record, 0);
+            }
+            let key = &recorded::records(&deployment, "-dlq.audit").last().unwrap()["key"];
+            for checkpoint in [stored, read] {
+                let written = checkpoint.into_record(connector, "audit", 1).unwrap();
+                assert_eq!(written.key.as_deref(), key.as_str().map(str::as_bytes));
+                let value = written.value.unwrap();
+                recorded::assert_has_all(std::str::from_utf8(&value).unwrap(), text);
+            }
+        }
     }
 }

@@ -419,6 +419,7 @@ impl TopicLedger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::recorded;
 
     fn restarted(ledger: &TopicLedger) -> TopicLedger {
         TopicLedger::decode(ledger.for_offset())
@@ -573,5 +574,18 @@ mod tests {
                 "{case}"
             );
         }
+    }
+
+    #[test]
+    fn the_ledger_of_every_release_is_read_whole() {
+        // A recreated topic, a deleted one, and one with three partitions, all under CRC-32.
+        let facts = [",2,1,1]", ",1,1,2]", ",3,1,0]"];
+        recorded::assert_read_whole("walpost_topics", &facts, |text| {
+            let ledger = TopicLedger::decode(Some(text.into()));
+            let mut state = ledger.state.lock();
+            state.unencoded = 1;
+            ledger.encode(&mut state);
+            state.text.as_deref().unwrap().to_owned()
+        });
     }
 }

@@ -140,6 +140,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::common::recorded;
     use crate::offset::UNKNOWN_OID;
 
     const NAMES: &str =
@@ -181,5 +182,27 @@ mod tests {
         assert!(!kept.is_empty());
         assert!(kept.after(&offset(None)).is_empty());
         assert!(kept.after(&offset(Some("{"))).is_empty());
+    }
+
+    #[test]
+    fn what_every_release_has_kept_at_a_reset_is_read_whole() {
+        for deployment in recorded::deployments("hidden-names.json") {
+            let values: Vec<&str> = recorded::records(&deployment, "-offsets")
+                .iter()
+                .filter_map(|record| record["value"].as_str())
+                .collect();
+            let text = values.iter().rfind(|text| text.contains(KEPT_NAMES));
+            let kept = KeptRecord::from_topic(text.unwrap().as_bytes());
+            let database = format!(
+                "{}/{}",
+                deployment["system_id"],
+                deployment["name"].as_str().unwrap()
+            );
+            assert_eq!(kept.database, Some(database));
+            let names = &*kept.hidden_names.unwrap();
+            assert!(names.contains("public.people"), "{names}");
+            assert!(recorded::offset_texts(codec::names::HIDDEN_NAMES).contains(names));
+            assert!(recorded::offset_texts(TOPICS).contains(&*kept.topics.unwrap()));
+        }
     }
 }

@@ -4,7 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use super::*;
+use crate::common::lasting_losses::{LastingLoss, LossEntry};
+use crate::common::recorded::assert_read_whole;
 use crate::offset::split::Reference;
+use crate::offset::{HiddenNames, Horizon, StoredLosses, TableWait};
 
 /// The values in an offsets file, or in the offsets topics of a recorded deployment.
 fn offsets_in(file: &Path) -> Vec<String> {
@@ -60,4 +63,57 @@ fn recorded_offsets_survive_decoding_and_encoding() {
         assert!(offsets.len() > 1, "{release:?}");
         offsets.iter().for_each(|text| assert_survives(text));
     }
+}
+
+#[test]
+fn recorded_hidden_names_are_read_whole() {
+    let facts = [
+        "roots",
+        "partial",
+        "unlisted",
+        "is_former",
+        r#""is_dropped""#,
+        "is_accepted",
+        "has_column_list",
+        "condition",
+        "identity",
+        "was_absent",
+        "displaced",
+        "is_partition",
+        "is_dropped_by_transform",
+    ];
+    assert_read_whole(names::HIDDEN_NAMES, &facts, |text| {
+        serde_json::to_string(&HiddenNames::decode(Some(text), true)).unwrap()
+    });
+}
+
+#[test]
+fn recorded_horizons_are_read_whole() {
+    assert_read_whole(names::HORIZON, &["vanished", "skipped"], |text| {
+        Horizon::decode(text).unwrap().encode()
+    });
+}
+
+#[test]
+fn recorded_waits_for_a_table_are_read_whole() {
+    assert_read_whole(names::TABLE_WAIT, &["early_slot"], |text| {
+        serde_json::to_string(&serde_json::from_str::<TableWait>(text).unwrap()).unwrap()
+    });
+}
+
+/// An unknown loss would be stored again too, so each must also be a known one.
+#[test]
+fn recorded_losses_are_read_whole() {
+    assert_read_whole(names::POSSIBLE_LOSSES, &["repaired", "displaced"], |text| {
+        let losses = StoredLosses::decode(&text.into());
+        assert!(!losses.has_unknown_loss(), "{text}");
+        serde_json::to_string(&losses).unwrap()
+    });
+    assert_read_whole(names::LASTING_LOSSES, &["vanished_value"], |text| {
+        let entries = LossEntry::decode_all(text);
+        for entry in &entries {
+            assert!(!matches!(entry.loss, LastingLoss::Unknown(_)), "{text}");
+        }
+        LossEntry::encode_all(&entries).unwrap()
+    });
 }

@@ -719,6 +719,7 @@ pub(super) fn wholly_requested<'r>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::recorded;
     use crate::config::{WorkerPairs, source_from_pairs};
 
     #[test]
@@ -792,5 +793,19 @@ mod tests {
         assert!(Arc::ptr_eq(&texts[0], &texts[1]));
         queue.add_streamed_table(7, ("s".to_owned(), "streamed".to_owned()));
         assert!(text(&mut queue).contains("streamed"));
+    }
+
+    #[test]
+    fn the_queue_of_every_release_is_read_whole() {
+        recorded::assert_read_whole("walpost_snapshots", &["memory_id"], |text| {
+            let mut queue: StoredQueue = serde_json::from_str(text).unwrap();
+            let (work, backlog) = queue.encode();
+            let members = SnapshotMembers {
+                work: Some(work),
+                known: None,
+                backlog,
+            };
+            members.whole_work().unwrap().to_string()
+        });
     }
 }

@@ -364,6 +364,7 @@ fn present_member<'de, D: Deserializer<'de>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::recorded;
 
     #[test]
     fn a_waiting_null_differs_from_a_waiting_tombstone() {
@@ -383,5 +384,16 @@ mod tests {
     fn a_waiting_event_has_the_hash_of_its_key() {
         let event = waiting_event("topic", "id", Some("key"), None, "{}").unwrap();
         assert_eq!(event.key_hash, Some(hash_key(b"key")));
+    }
+
+    #[test]
+    fn the_waiting_null_of_every_release_is_no_tombstone() {
+        for deployment in recorded::deployments("sink-rows.json") {
+            let content = deployment["tables"]["inbox_waiting"][0]["event"]
+                .as_str()
+                .unwrap();
+            let event = waiting_event("topic", "id", Some("key"), None, content).unwrap();
+            assert_eq!(event.get("payload"), Some("null"), "{content}");
+        }
     }
 }

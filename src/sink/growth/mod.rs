@@ -227,6 +227,7 @@ pub(super) async fn check_tasks(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::recorded;
 
     const ID: TopicId = TopicId(0xa);
 
@@ -314,5 +315,26 @@ mod tests {
         let merged = [("t:ID:partitions", "2"), ("t:ID:growth", merged)];
         assert_eq!(pending(&merged, 3), None);
         assert_eq!(pending(&merged, 4), Some((3, 4)));
+    }
+
+    #[test]
+    fn the_growth_and_the_key_format_of_every_release_are_read_whole() {
+        for deployment in recorded::deployments("sink-rows.json") {
+            let topic = format!("{}.loan", deployment["name"].as_str().unwrap());
+            for (sink, wrapping, is_pending) in [
+                ("merging", Wrapping::None, true),
+                ("merged", Wrapping::Json, false),
+            ] {
+                let rows = recorded::sink_rows(&deployment, sink);
+                let (key, text) = rows.iter().find(|row| row.0.ends_with(":growth")).unwrap();
+                let id = TopicId(u128::from_str_radix(key.split(':').nth(1).unwrap(), 16).unwrap());
+                let stored: StoredOffsets = rows.iter().cloned().collect();
+                let growth = Growth::stored(&stored, &topic, id).unwrap();
+                recorded::assert_has_all(&serde_json::to_string(&growth).unwrap(), text);
+                assert_eq!(growth.merge.is_some(), is_pending);
+                assert!(!stored.has_other_key_format(&topic, id, wrapping));
+                assert!(stored.has_other_key_format(&topic, id, Wrapping::JsonWithSchema));
+            }
+        }
     }
 }

@@ -616,6 +616,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::common::recorded;
 
     #[test]
     fn the_digest_of_a_statement_has_its_released_value() {
@@ -659,5 +660,19 @@ mod tests {
         let partition = (format!("{name}.loan"), 0);
         let history = serde_json::to_string(&offsets.history(&partition)).unwrap();
         assert!(offsets.0[&(key(&partition) + HISTORY)].ends_with(&history));
+    }
+
+    #[test]
+    fn the_statement_and_the_reset_of_every_release_are_recognized() {
+        let offered = [Parameter::new("id", SqlType::Text)];
+        let sql = "insert into effect (event_id, key) values (:id, 'merging')";
+        let digest = statement_digest(&Statement::new(sql, &offered).unwrap());
+        for deployment in recorded::deployments("sink-rows.json") {
+            let [running, reset]: [StoredOffsets; 2] = ["merging", "reset"]
+                .map(|sink| recorded::sink_rows(&deployment, sink).into_iter().collect());
+            assert_eq!(running.statement(), Some(digest.as_str()));
+            assert!(running.0.contains_key(STARTED) && !running.was_reset());
+            assert!(reset.was_reset() && !reset.has_started());
+        }
     }
 }

@@ -89,7 +89,7 @@ pub(super) fn record(release: &Path) {
     let mut it = deployment(database(Postgres::at_least(15, &[]), &name, restricted));
     scenario::advance_wal(&mut it.scene, RECORDED_LSN);
     let mut walpost = it.start();
-    wait_stored(&it.scene, "restrictions");
+    wait_stored(&it.scene, "walpost_hidden_names");
     walpost.stop();
     it.scene.sql("update orders set note = 'skipped'");
     it.skip_backlog();

@@ -43,23 +43,24 @@ fn deployment(scene: Scene) -> Outbox {
     }
 }
 
-fn run_a_listing(it: &mut Outbox) {
+/// Only the recordings of 0.9.0 and earlier have the doubt, because a later start takes a snapshot instead.
+fn run_a_listing(it: &mut Outbox, has_doubt: bool) {
     let mut walpost = it.start();
     it.catch_up();
     list_tables(&it.scene, &mut walpost);
-    wait_body(&mut walpost, "/status", "or which values were hidden");
+    if has_doubt {
+        wait_body(&mut walpost, "/status", "or which values were hidden");
+    }
     walpost.stop();
 }
 
 pub(super) fn record(release: &Path) {
-    let mut it = deployment(replay::begin());
+    let mut it = deployment(replay::begin()).set("snapshot.mode", "no_data");
     create_tables(&mut it.scene);
-    it.scene
-        .sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
-    run_a_listing(&mut it);
+    run_a_listing(&mut it, false);
     detach(&mut it.scene);
-    run_a_listing(&mut it);
-    for member in ["guarded", "detached", "unknown_rules"] {
+    run_a_listing(&mut it, false);
+    for member in ["walpost_hidden_names", "detached"] {
         wait_stored(&it.scene, member);
     }
     Stored::collect(&mut it.scene, &[], false).write(&release.join(FILE));
@@ -82,7 +83,8 @@ fn what_any_release_kept_out_of_kafka_stays_out() {
         it.spawn().expect_exit(2, &[advice]);
 
         let mut it = it.set("column.exclude.list", "public.people.(secret|shown)");
-        run_a_listing(&mut it);
+        let recorded = std::fs::read_to_string(&file).unwrap();
+        run_a_listing(&mut it, recorded.contains("unknown_rules"));
         let records = it.scene.records("public.people");
         assert_eq!(changes::summary(&records), "c2");
         assert!(!records[0].value_text().contains("hidden"));

@@ -95,6 +95,8 @@ fn the_initial_load_of_every_release_is_resumed() {
             fill(scene, "stopped", 1);
             fill(scene, "orders", orders);
         }));
+        // The restored topics have other ids, which would otherwise give every table a further snapshot.
+        let it = it.set("migration.strategy", "report");
         let mut walpost = it.start();
         let status = wait_for(&mut walpost, |it| it["initial_load"]["state"] == "failed");
         let counts = ["tables", "tables_done", "tables_failed", "rows"];
@@ -111,6 +113,10 @@ fn the_initial_load_of_every_release_is_resumed() {
             it["initial_load"]["state"] == "completed" && !it.to_string().contains(DOUBT)
         });
         walpost.stop();
+        // The releases that name themselves in the offset also store the ids.
+        let has_topic_ids = recorded["walpost_release"].is_string();
+        let is_recreated = walpost.log().contains("was deleted and created again");
+        assert_eq!(is_recreated, has_topic_ids);
 
         assert!(it.scene.records("public.done").is_empty());
         for (table, id) in [("orders", orders), ("queued", 1), ("stopped", 1)] {

@@ -54,6 +54,7 @@ fn connector(scene: &Scene, kind: &str) -> Connector {
         "unknown_table" => changes::connector(scene).set("table.include.list", "public.parts"),
         "skipped_events" => tolerant,
         "lost_dead_letters" => tolerant.set("errors.deadletterqueue.topic.name", &dlq(scene)),
+        "lost_offset" => outbox.set("snapshot.existing.slot", "stream"),
         OPEN_CAUSE => outbox
             .set("table.include.list", "public.outbox.*")
             .set("publication.autocreate.mode", "disabled"),
@@ -129,7 +130,10 @@ fn remove_offset(scene: &mut Scene, walpost: &mut Walpost, name: &str) {
 fn provoke(scene: &mut Scene, kind: &str) -> Walpost {
     let name = connector(scene, kind).name;
     if kind == "deleted_before_publication" {
-        let mut walpost = spawn(scene, kind);
+        // With a publication, the connector would create its slot while it waits, and lose nothing.
+        let waiting = connector(scene, kind).set("publication.autocreate.mode", "disabled");
+        let worker = scene.worker().set("table.wait.enabled", "true");
+        let mut walpost = Walpost::start(&worker, &[&waiting]).allowing_any_warning();
         wait_stored(scene, "walpost_table_wait");
         walpost.stop();
         create_late_table(scene);

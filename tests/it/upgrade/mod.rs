@@ -12,6 +12,7 @@ mod losses;
 mod marks;
 mod raw_records;
 mod replay;
+mod samples;
 mod scenario;
 mod settings;
 mod snapshot_queue;
@@ -26,6 +27,8 @@ mod version;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use samples::{dead_letters, hidden_names, lost_tables, moved, sink_rows, skips};
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -35,7 +38,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 11);
+    assert!(releases.len() >= 12);
     releases
 }
 
@@ -63,6 +66,12 @@ fn record_a_release() {
         record(unpublished::FILE, unpublished::record),
         record(losses::FILE, losses::record),
         record(destinations::FILE, destinations::record),
+        record(dead_letters::FILE, dead_letters::record),
+        record(hidden_names::FILE, hidden_names::record),
+        record(lost_tables::FILE, lost_tables::record),
+        record(moved::FILE, moved::record),
+        record(sink_rows::FILE, sink_rows::record),
+        record(skips::FILE, skips::record),
     ];
     assert!(!results.contains(&false), "a recording has failed");
 }

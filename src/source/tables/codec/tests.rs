@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::common::recorded;
 use crate::observability::MarkCause;
 use crate::source::tables::known::destination::{FormerTopic, StoredDestination};
 use crate::source::tables::known::facts::{ColumnFact, ColumnType, Layout, StoredTable, TypeFact};
@@ -236,4 +237,32 @@ fn a_cause_of_a_later_release_is_stored_again_until_a_dismissal() {
     assert_eq!(Vec::from_iter(known.causes(OID)), [MarkCause::Unknown]);
     known.dismiss(|_| true);
     assert!(!known.is_marked(OID));
+}
+
+#[test]
+fn the_tables_of_every_release_are_read_whole() {
+    let mut members = BTreeSet::new();
+    let mut causes = BTreeSet::new();
+    for text in recorded::offset_texts("walpost_snapshot_tables") {
+        assert!(KnownTables::decode(&text).is_some(), "{text}");
+        let listing = text.trim_start_matches(SnapshotMembers::OF_OTHER_DATABASE);
+        let known = KnownTables::decode(listing).unwrap();
+        recorded::assert_has_all(&known.encode().unwrap(), listing);
+        let stored: BTreeMap<String, Value> = serde_json::from_str(listing).unwrap();
+        members.extend(stored.into_keys());
+        causes.extend(known.moved.into_values().flatten());
+    }
+    for member in [
+        "all_types",
+        "column_history",
+        "moved",
+        "publication_updates",
+        "unconfirmed",
+    ] {
+        assert!(members.contains(member), "no release has {member}");
+    }
+    assert!(!causes.contains(&MarkCause::Unknown));
+    for cause in [MarkCause::KeyReplaced, MarkCause::ValueUnread] {
+        assert!(causes.contains(&cause), "no release has {cause:?}");
+    }
 }
