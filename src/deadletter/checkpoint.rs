@@ -1,7 +1,7 @@
 //! A checkpoint: which dead letters were pending at a position of both topics, so that a reader can
 //! resume there.
 //!
-//! It is a record of the audit topic, with an `action` that older releases ignore. It only saves work: a
+//! It is a record of the audit topic, with an `action` of its own. It only saves work: a
 //! reader that resumes from any intact checkpoint gets the result of reading both topics in full.
 
 use std::borrow::Cow;

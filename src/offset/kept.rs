@@ -1,8 +1,8 @@
 //! What outlasts a reset of the offset: the ledger of topics, because the topics do, and the hidden names, because
 //! the next snapshot would otherwise accept any name.
 //!
-//! The record has the key of the tables record, so that every reader, also Debezium and an earlier release, finds no
-//! offset. It counts only while there is none.
+//! The record has the key of the tables record, so that every reader, also Debezium, finds no offset.
+//! It counts only while there is none.
 //!
 //! That key must have the names whenever the offset is gone. The record is therefore stored before the offset is
 //! deleted, unless the offset still needs its tables record. A tables record without an offset stands in for it.

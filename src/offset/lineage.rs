@@ -31,8 +31,6 @@ pub(crate) struct StartStamp {
     pub(super) host: Option<u32>,
     /// The release whose defaults the start has applied. Offsets of 0.9.0 or earlier lack it.
     pub(crate) release: Option<Release>,
-    /// A start has left out the existing rows, under `snapshot.mode=no_data`. Only 0.9.0 and earlier set it.
-    pub(super) has_skipped_snapshot: bool,
 }
 
 impl StartStamp {

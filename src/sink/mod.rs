@@ -10,8 +10,8 @@
 //!
 //! - Topic id and next offset commit conditionally on the offset at which the batch began. That fences a zombie
 //!   and detects a restore.
-//! - New facts go into new rows, because 0.1.0 rejects an unfamiliar checkpoint and takes an unfamiliar marker
-//!   for a move. The inbox's digests never change, so that versions can be mixed.
+//! - New facts go into new rows, because the previous release rejects an unfamiliar checkpoint and takes an unfamiliar
+//!   marker for a move. The inbox's digests never change, so that versions can be mixed.
 //! - Each task is a thread. After any interruption it pauses its partitions, and resumes from the offsets in
 //!   the database.
 //! - An event is poison only if it fails again alone.

@@ -33,7 +33,6 @@ pub(super) fn decode(members: &Map<String, Value>) -> Metadata {
             routing: checksum(names::ROUTING).unwrap_or(0),
             host: checksum(names::HOST),
             release: text(names::RELEASE).and_then(Release::parse),
-            has_skipped_snapshot: members.get(names::SNAPSHOT_SKIPPED) == Some(&Value::Bool(true)),
         },
         tables: text(names::TABLES).map(Arc::from),
         lost_roots: text(names::LOST_ROOTS).map(Arc::from),
@@ -147,9 +146,6 @@ fn add_stamp(members: &mut Map<String, Value>, stamp: StartStamp) {
     add(members, names::HOST, stamp.host);
     let release = stamp.release.map(|release| release.to_string());
     add(members, names::RELEASE, release);
-    if stamp.has_skipped_snapshot {
-        members.insert(names::SNAPSHOT_SKIPPED.to_owned(), true.into());
-    }
 }
 
 fn decode_lasting_losses(members: &Map<String, Value>) -> Vec<LossEntry> {

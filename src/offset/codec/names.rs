@@ -12,7 +12,6 @@ pub(super) const STARTED_MS: &str = "walpost_started_ms";
 pub(super) const ROUTING: &str = "walpost_routing";
 pub(super) const HOST: &str = "walpost_host";
 pub(super) const RELEASE: &str = "walpost_release";
-pub(super) const SNAPSHOT_SKIPPED: &str = "walpost_snapshot_skipped";
 pub(crate) const TABLES: &str = "walpost_tables";
 pub(crate) const LOST_ROOTS: &str = "walpost_lost_roots";
 pub(crate) const WORK: &str = "walpost_snapshots";

@@ -41,11 +41,11 @@ fn assert_survives(text: &str) {
     let offset = decode(members.clone());
     assert_eq!(text_of(encode_again(&offset, Metadata::default())), text);
 
-    // The typed fields alone give the same bytes, apart from a checksum that only 0.7.0 compared.
-    let text = match members.shift_remove("walpost_transforms") {
-        Some(_) => &Value::Object(members).to_string(),
-        None => text,
-    };
+    // The typed fields alone give the same bytes, apart from the members that no supported release reads.
+    for retired in ["walpost_transforms", "walpost_snapshot_skipped"] {
+        members.shift_remove(retired);
+    }
+    let text = Value::Object(members).to_string();
     let stored = offset.stored.unwrap();
     let draft = match stored.position {
         Some(at) => encode(at, stored.partial, offset.metadata),

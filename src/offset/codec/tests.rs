@@ -208,7 +208,6 @@ fn the_metadata_has_its_released_names_values_and_order() {
         "walpost_started_ms": 5,
         "walpost_routing": u32::MAX,
         "walpost_release": "0.10",
-        "walpost_snapshot_skipped": true,
         "walpost_tables": "tables",
         "walpost_lost_roots": "roots",
         "walpost_snapshots": "work",

@@ -159,9 +159,6 @@ pub(crate) struct Horizon {
     pub(crate) held: BTreeMap<String, XminSample>,
     /// Outbox tables whose commits before an LSN were recovered, so that the stream skips them.
     pub(crate) recovered: Vec<(String, u64)>,
-    /// The time of the oldest row that an earlier release has found missing. It is kept for that release until
-    /// a run has compared all rows.
-    pub(crate) missing_since_ms: Option<i64>,
     /// How far background verification has come. This does not depend on the offset's LSN, so it outlasts
     /// `offsets set`.
     pub(crate) verified: Option<VerifiedPosition>,

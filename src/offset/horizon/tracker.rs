@@ -192,7 +192,6 @@ impl HorizonTracker {
             _ => state.changed = true,
         }
         state.horizon.verified = position;
-        state.horizon.missing_since_ms = None;
     }
 
     /// The newest sample of the server's oldest open transaction, even if the stored offset has not

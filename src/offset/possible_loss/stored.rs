@@ -41,7 +41,7 @@ pub(crate) struct StoredLosses {
 enum OffsetSetState {
     /// Another loss of existing rows has its place.
     Displaced,
-    /// Only the events without a row may be missing. The loss keeps its place, so that an earlier release still warns.
+    /// Only the events without a row may be missing. The loss keeps its place, because 0.10.0 can drop this state without it.
     Repaired,
 }
 

@@ -40,11 +40,11 @@ pub(super) enum Finding {
     Ambiguous,
 }
 
-/// The prefix of walpost's commit metadata. It has no colon, so older versions do not parse it as
+/// The prefix of walpost's commit metadata. It has no colon, so it cannot be taken for
 /// [`LegacyCommitMetadata`].
 const MARK: &str = "walpost/1";
 
-/// The prefix of the metadata of `walpost offsets set`. To older versions it is any deliberate move.
+/// The prefix of the metadata of `walpost offsets set`.
 const SET_MARK: &str = "walpost/set";
 
 /// The UUID of a topic; 0 on brokers that have none (before Kafka 2.8).
@@ -572,7 +572,7 @@ mod tests {
             assert_eq!(
                 LegacyCommitMetadata::parse(&committed),
                 None,
-                "older versions ignore it"
+                "a mark is no legacy metadata"
             );
             assert_eq!(
                 Commit::parse(expected.0, &committed),

@@ -5,10 +5,9 @@
 //! `topic:partition:start` its start. `applied_at` is far in the future, which spares them from any cleanup.
 //!
 //! The rows `topic:partition:history` and `topic:partition:blocked` begin with the position that they
-//! describe, because older versions advance the position without them.
+//! describe. They are outdated if that is no longer the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -45,8 +44,7 @@ const RESET: &str = "reset";
 /// The key of the row with the last `apply.id.header`. A sink that has only used the default has no such row.
 pub(in crate::sink) const ID_HEADER: &str = "id.header";
 
-/// Follows the position of a history with a custom id header. Versions without `apply.id.header` then take
-/// the history for outdated, instead of rewinding because no record matches it.
+/// In a row of 0.10.0 or earlier, this follows the position of a history with a custom id header.
 const CUSTOM_IDS: &str = " custom-ids";
 
 const HISTORY: &str = ":history";
@@ -363,15 +361,10 @@ impl OffsetChanges {
         position: Position,
         history: &History,
     ) {
-        let marker = history.custom_id_header.as_ref().map_or("", |_| CUSTOM_IDS);
-        self.annotate(
-            key(topic_partition) + HISTORY,
-            format!("{position}{marker}"),
-            history,
-        );
+        self.annotate(key(topic_partition) + HISTORY, position, history);
     }
 
-    fn annotate(&mut self, key: String, position: impl Display, value: &impl Serialize) {
+    fn annotate(&mut self, key: String, position: Position, value: &impl Serialize) {
         let json = serde_json::to_string(value).unwrap_or_default();
         self.rows
             .insert(key, (None, format!("{position} {json}"), true));

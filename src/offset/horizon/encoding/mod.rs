@@ -59,8 +59,6 @@ struct StoredHorizon {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     recovered: Vec<(String, u64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    missing_since: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     recovering: Option<RecoveryMark>,
     #[serde(skip_serializing_if = "Option::is_none")]
     marked_below: Option<FullXid>,
@@ -214,7 +212,6 @@ impl Horizon {
                 .map(|(table, sample)| (table.clone(), at.encode_sample(sample)))
                 .collect(),
             recovered: self.recovered.clone(),
-            missing_since: self.missing_since_ms,
             recovering: self.recovering,
             marked_below: self.marked_below,
             checkpoints: self
@@ -275,7 +272,6 @@ impl Horizon {
                 .map(|(table, sample)| Some((table, at.decode_sample(sample)?)))
                 .collect::<Option<_>>()?,
             recovered: stored.recovered,
-            missing_since_ms: stored.missing_since,
             recovering: stored.recovering,
             marked_below: stored.marked_below,
             checkpoints: at.decode_checkpoints(&stored.checkpoints, &stored.ends),
@@ -314,7 +310,6 @@ mod tests {
             }],
             held: [(table.clone(), at_second(2).0)].into(),
             recovered: vec![(table, 6)],
-            missing_since_ms: Some(2),
             verified: Some(VerifiedPosition {
                 below: FullXid::new(9),
                 members: vec![4],

@@ -2,7 +2,6 @@
 
 use crate::config::SourceConnector;
 use crate::source::tables::known::KnownTables;
-use crate::source::tables::known::options::PublicationOptions;
 use crate::source::tables::known::tally::OptionsHistory;
 use crate::source::tables::listing::CapturedTables;
 
@@ -42,11 +41,6 @@ pub(super) fn follow_options(
         OptionsHistory::Unchanged => false,
         OptionsHistory::MayHaveChanged => true,
         OptionsHistory::Pending(tally) => {
-            // The earlier transaction keeps the doubt for a release that does not read the tally.
-            now.options = Some(PublicationOptions {
-                xid: earlier.xid,
-                ..options
-            });
             now.tally = Some(tally);
             false
         }

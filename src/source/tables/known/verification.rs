@@ -24,7 +24,7 @@ pub(crate) struct TableVersion {
     pub(crate) checksum: u32,
     /// The end of the WAL when the comparison of the table began.
     pub(crate) lsn: u64,
-    /// Where the command's file sends the table's records. `None` for a root, and from 0.8.0 or earlier.
+    /// Where the command's file sends the table's records. `None` for a root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) destination: Option<Destination>,
 }

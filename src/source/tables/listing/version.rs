@@ -23,7 +23,7 @@ impl CapturedTables {
                 .filter_map(|oid| self.type_members.get(oid))
                 .flat_map(|contained| &contained.members)
                 .collect();
-            // A command and a connector of neighbouring releases must agree, and 0.9.0 has null here.
+            // A command and a connector of neighbouring releases must agree, and 0.10.0 has null here.
             let members = (!members.is_empty()).then_some(members);
             facts.push(json!([
                 state.number,
