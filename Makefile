@@ -45,7 +45,7 @@ export TESTS ROUNDS SEED FROM MODE DELIVERY JOBS TRANSPORT BROKERS BROKER_FAULTS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-tls test-times torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz fuzz-check check-targets sbom release services services-ci clean
+.PHONY: help build docs screenshots image manifests dev demo demo-takeover test test-extended test-weekly test-all test-long test-batching test-librdkafka test-tls test-times torture torture-check mutants mutants-check soak test-matrix bench lint deny advisories fuzz check-targets sbom release services services-ci clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -77,9 +77,12 @@ test-extended: ## the other integration tests of .ci/run; TESTS="sink:: offset::
 	@tests/run extended $(TEST)
 
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed
+	@for target in fuzz/fuzz_targets/*.rs; do grep -q " mod $$(basename $$target .rs);" tests/fuzz_targets.rs || \
+	    { echo "lint: add $$target to tests/fuzz_targets.rs" >&2; exit 1; }; done
 	$(CARGO) fmt --check
 	$(CARGO) clippy --locked $(FEATURES) --features sabotage,fuzzing --lib --bins --benches --test '*' -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked $(FEATURES) --no-deps --document-private-items --quiet
+	@# With --examples, the dependencies have the features that clippy has just checked them with.
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked $(FEATURES) --lib --examples --no-deps --document-private-items --quiet
 	@if $(CARGO) deny --version >/dev/null 2>&1; then $(MAKE) --no-print-directory deny; \
 	    else echo "lint: cargo-deny is not installed, dependencies were not checked"; fi
 
@@ -89,9 +92,6 @@ deny: ## check the licences, sources and bans of all dependencies
 advisories: ## fail if the bundled OpenSSL is out of support, or a dependency has a security advisory; needs cargo-deny and the network
 	@packaging/openssl-support
 	$(CARGO) deny --locked check advisories
-
-fuzz-check: ## type-check the fuzz targets
-	@CARGO=$(CARGO) fuzz/run --check
 
 mutants-check: ## verify that every module of `make mutants` exists and has unit tests
 	@CARGO=$(CARGO) tests/mutants/run --check $(FEATURES)
