@@ -206,12 +206,28 @@ fn a_record_that_kafka_refuses_says_so_in_its_trace() {
 
 #[test]
 fn a_collector_that_is_away_holds_up_no_event_and_is_said_once() {
+    let mut scene = Scene::new("traces");
+    deliver_without_a_collector(&mut scene, ports::free()).stop();
+}
+
+#[test]
+fn a_collector_that_returns_gets_the_next_spans() {
     let port = ports::free();
     let mut scene = Scene::new("traces");
-    let source = source(&mut scene);
+    let mut walpost = deliver_without_a_collector(&mut scene, port);
+
+    let collector = Collector::start(port, None);
+    scene.sql(&event("ON_LOAN", &format!("'{REQUEST}'")));
+    assert_eq!(collector.at_least(1)[0].parent(), REQUEST);
+    walpost.wait_log("accepts spans again");
+    walpost.stop();
+}
+
+fn deliver_without_a_collector(scene: &mut Scene, port: u16) -> Walpost {
+    let source = source(scene);
     let endpoint = format!("http://127.0.0.1:{port}");
     let mut walpost = start(
-        &scene,
+        scene,
         &[&source],
         &[
             ("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint),
@@ -241,10 +257,5 @@ fn a_collector_that_is_away_holds_up_no_event_and_is_said_once() {
         complaints[0].contains(&format!("127.0.0.1:{port}")),
         "{complaints:?}"
     );
-
-    let collector = Collector::start(port, None);
-    scene.sql(&event("ON_LOAN", &format!("'{REQUEST}'")));
-    assert_eq!(collector.at_least(1)[0].parent(), REQUEST);
-    walpost.wait_log("accepts spans again");
-    walpost.stop();
+    walpost
 }

@@ -113,6 +113,9 @@ fn replace_nulls_as_debezium(case: &mut serde_json::Value) {
     }
 }
 
+/// The case with the schemas of many expanded documents, which every sample has.
+const INFERRED_SCHEMAS: &str = "own-exp-json1";
+
 /// The unit tests replay the outbox cases without servers, so a small sample covers their live path.
 #[test]
 fn a_sample_of_the_cases_is_written_as_debezium_wrote_it() {
@@ -154,7 +157,9 @@ fn play(outbox_step: usize, change_step: usize) {
         (all.into_iter()).partition(|case| case.config.contains_key("change.events"));
     let needs_services = list("needs-services.txt");
     let outbox = outbox.into_iter().enumerate().filter(|(index, case)| {
-        index.is_multiple_of(outbox_step) || needs_services.contains_key(&case.name)
+        index.is_multiple_of(outbox_step)
+            || needs_services.contains_key(&case.name)
+            || case.name == INFERRED_SCHEMAS
     });
     let mut all: Vec<Case> = (outbox.map(|(_, case)| case))
         .chain(changes.into_iter().step_by(change_step))
