@@ -65,8 +65,9 @@ impl Dispatcher {
             self.watch.expedite_lookup(now);
         }
         let has_records = |name: &str| {
-            let queues = self.topics.get(name).map_or(&[][..], |topic| &topic.queues);
-            queues.iter().any(|&index| !self.queues[index].is_idle())
+            self.topics
+                .get(name)
+                .is_some_and(|topic| !topic.is_idle(&self.queues))
         };
         let brokers = self.brokers.iter().map(|broker| broker.id);
         self.watch
@@ -90,7 +91,7 @@ impl Dispatcher {
         self.check_waiting_records();
     }
 
-    /// Updates a topic's leaders, and queues the records that waited for its metadata.
+    /// Updates a topic's leaders, and queues the records that waited for its metadata, unless a growth holds them.
     fn assign_partitions(&mut self, name: &str, leaders: &[i32], records: UnassignedRecords) {
         // Without topic ids, fewer partitions are the only sign of a new topic.
         let known = self.topics.get(name).map_or(0, |topic| topic.queues.len());
@@ -117,6 +118,12 @@ impl Dispatcher {
         {
             let id = self.watch.topic_id(topic.watched).unwrap_or(0);
             topic.key_partitions = Some(ledger.observe(name, id, leaders.len() as u32) as usize);
+        }
+        if let Some(topic) = self.topics.get_mut(name)
+            && !records.is_empty()
+            && !topic.may_assign(&self.queues, Instant::now())
+        {
+            return self.watch.hold_again(topic.watched, records);
         }
         for (placement, record) in records {
             let topic = self.topics.get_mut(name);
@@ -169,10 +176,19 @@ impl Dispatcher {
             let batch = queue.in_flight().front()?;
             Some((batch.queued_at, batch.sent_at, &queue.topic))
         });
-        let unplaced = self
-            .watch
-            .waiting()
-            .map(|(since, topic)| (since, since, topic));
+        let unplaced = self.watch.waiting().map(|(queued_at, name)| {
+            // After a growth, records wait for the earlier ones, which may be slow without being stalled.
+            let follows_others = self
+                .topics
+                .get(name)
+                .is_some_and(|topic| !topic.is_idle(&self.queues));
+            let since = if follows_others {
+                Instant::now()
+            } else {
+                queued_at
+            };
+            (queued_at, since, name)
+        });
         // Positions inside a batch are released before all of it is acknowledged, and a record that the
         // broker rejects for its timestamp has no acknowledgement.
         let waiting = sent.chain(unplaced).map(|(queued_at, since, topic)| {

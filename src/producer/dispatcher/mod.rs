@@ -5,9 +5,11 @@
 //!
 //! The oldest partition is sent first. `backlog`, `pacing` and `tick` decide how long partitions wait for
 //! more records, and `queue` where a batch ends. `policy` has what differs between the transports.
+//! `growth` keeps each key's order when a topic gains partitions.
 
 mod backlog;
 mod disconnects;
+mod growth;
 mod metadata;
 mod pacing;
 mod partitioner;
@@ -36,6 +38,7 @@ use crate::common::record::Record;
 use crate::kafka::{Settings, TopicLedger, WrittenEnds};
 use backlog::BacklogDetector;
 use disconnects::DisconnectDiagnosis;
+use growth::GrowthHold;
 use pacing::Pacing;
 use partitioner::{Partitioner, Placement};
 use policy::SendPolicy;
@@ -76,16 +79,36 @@ struct Topic {
     ledger: Option<TopicLedger>,
     /// The number of partitions that the ledger has for the topic's keys.
     key_partitions: Option<usize>,
+    growth: GrowthHold,
     /// See [`PartitionQueue::batch_limit`].
     batch_limit: usize,
 }
 
 impl Topic {
+    /// Keys are hashed over this many partitions.
+    fn partitions_for_keys(&self) -> usize {
+        let all = self.queues.len();
+        self.key_partitions.map_or(all, |count| count.min(all))
+    }
+
+    /// Whether none of its partitions has records waiting or in flight.
+    fn is_idle(&self, queues: &[PartitionQueue]) -> bool {
+        self.queues.iter().all(|&index| queues[index].is_idle())
+    }
+
+    /// Whether [`Topic::queue_index`] may be called, without letting a record overtake an earlier one of its key.
+    fn may_assign(&mut self, queues: &[PartitionQueue], now: Instant) -> bool {
+        let count = self.partitions_for_keys();
+        self.growth.admit(count, now, || {
+            self.queues.iter().all(|&index| queues[index].is_idle())
+        })
+    }
+
     /// Index of the queue for a record.
     fn queue_index(&mut self, placement: Placement) -> Option<usize> {
-        let count = match (placement, self.key_partitions) {
-            (Placement::Hash(_), Some(count)) => count.min(self.queues.len()),
-            _ => self.queues.len(),
+        let count = match placement {
+            Placement::Hash(_) => self.partitions_for_keys(),
+            Placement::Explicit(_) | Placement::Any => self.queues.len(),
         };
         let partition = self.partitioner.partition(placement, count);
         self.queues.get(partition).copied()
@@ -227,6 +250,7 @@ impl Dispatcher {
                 watched: self.watch.add(Arc::clone(&name), at),
                 ledger: None,
                 key_partitions: None,
+                growth: GrowthHold::default(),
                 batch_limit: usize::MAX,
             });
         for (partition, &id) in leaders.iter().enumerate() {
@@ -295,13 +319,19 @@ impl Dispatcher {
     pub(super) fn push(&mut self, record: &Record<'_>, tracking: Tracking) -> Option<()> {
         let topic = self.topics.get_mut(record.topic.as_ref())?;
         let placement = topic.partitioner.placement(record);
-        if self.watch.admit(topic.watched, tracking.queued_at) {
+        let now = tracking.queued_at;
+        let is_fresh = self.watch.admit(topic.watched, now);
+        if is_fresh && topic.may_assign(&self.queues, now) {
             let index = topic.queue_index(placement)?;
             let copy = self.queues[index].copy(record, tracking);
             self.push_to(index, copy);
         } else {
             let copy = RecordArena::default().copy(record, tracking);
             self.watch.hold(topic.watched, placement, copy);
+            if is_fresh {
+                // Only a lookup releases the record, and none is due yet.
+                self.watch.expedite_lookup(now);
+            }
         }
         Some(())
     }

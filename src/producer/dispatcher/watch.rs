@@ -179,6 +179,18 @@ impl TopicWatch {
         self.topics[index].waiting.push((placement, record));
     }
 
+    /// Takes back the `records` that a [`LookupResult`] has just returned. The next lookup returns them again.
+    pub(super) fn hold_again(&mut self, index: usize, records: UnassignedRecords) {
+        let later = std::mem::replace(&mut self.topics[index].waiting, records);
+        self.topics[index].waiting.extend(later);
+        self.retry_soon();
+    }
+
+    fn retry_soon(&mut self) {
+        let retry_at = self.lookup_began + self.interval;
+        self.due_at = self.due_at.map(|at| at.min(retry_at));
+    }
+
     /// Marks a topic whose acknowledgement may have come from a recreated topic, and schedules a
     /// lookup.
     pub(super) fn mark_unverified_ack(&mut self, index: usize, now: Instant) {
@@ -296,8 +308,7 @@ impl TopicWatch {
             }
         }
         if self.failures > 0 || self.waiting().next().is_some() {
-            let retry_at = self.lookup_began + self.interval;
-            self.due_at = self.due_at.map(|at| at.min(retry_at));
+            self.retry_soon();
         }
         results
     }
