@@ -6,7 +6,7 @@
 //! `task` is the main loop. `position` decides where a partition resumes, `consume` fetches and decodes its
 //! records, and `apply` writes them to the read model. `dlq` has the rejected ones, with the keys that they
 //! block. `check` finds what would stop a sink, and `monitor` reports its lag. `growth` keeps each key's order
-//! after a topic has gained partitions, or its keys have a new format.
+//! after a topic has gained partitions, also before the sink first read it, or its keys have a new format.
 //!
 //! - Topic id and next offset commit conditionally on the offset at which the batch began. That fences a zombie
 //!   and detects a restore.

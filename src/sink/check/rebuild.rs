@@ -73,12 +73,10 @@ pub(in crate::sink) async fn warnings(
         if log.replaces(row.as_ref()) || row.is_some_and(|row| row.start.recreated) {
             of_topics.insert(incomplete(topic, "was recreated or replaced by a mirror"));
         }
-        if sink.versions == Versions::None
-            && (moved.contains(topic) || stored.was_added(topic_partition, log))
-        {
+        if may_reorder(sink) && (moved.contains(topic) || stored.was_added(topic_partition, log)) {
             of_topics.insert(format!(
                 "topic {topic:?} has gained partitions, so a key's events may be applied out of \
-                 order, unless you set apply.versions"
+                 order, unless you set tasks.max=1 or apply.versions"
             ));
         }
     }
@@ -86,6 +84,11 @@ pub(in crate::sink) async fn warnings(
     Ok(of_topics
         .chain(warnings.into_iter().map(Diagnostic::new))
         .collect())
+}
+
+/// One task merges the backlog that it finds after a reset.
+fn may_reorder(sink: &SinkConnector) -> bool {
+    sink.tasks > 1 && sink.versions == Versions::None
 }
 
 /// The sink does not know the file of its reconciliation, so the command has a placeholder.
@@ -109,7 +112,7 @@ fn topics_with_moved_keys(
     let each = (SAMPLED_RECORDS / logs.len().max(1)) as i64;
     let sampled = logs
         .iter()
-        .filter(|(_, log)| log.partitions > 1 && sink.versions == Versions::None);
+        .filter(|(_, log)| log.partitions > 1 && may_reorder(sink));
     for (topic_partition, log) in sampled {
         starts.insert(topic_partition.clone(), log.first);
         ends.insert(topic_partition.clone(), log.end.min(log.first + each));

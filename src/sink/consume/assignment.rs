@@ -487,7 +487,7 @@ impl<'g> Assignment<'g> {
                 } else if active.as_ref().is_some_and(ActivePartition::is_held) {
                     Some(CodedMessage::new(
                         LogCode::SinkPartitionsAdded,
-                        "the topic has gained partitions, or key.converter has changed; waiting for earlier records in its other partitions",
+                        "the topic is new to the sink or has gained partitions, or key.converter has changed; waiting for earlier records in its other partitions",
                     ))
                 } else {
                     blocked.map(|it| CodedMessage::new(LogCode::SinkParentAwaited, &it.cause))

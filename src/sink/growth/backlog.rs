@@ -142,6 +142,8 @@ impl TopicBacklog {
         }
         let count = scanned.len();
         let mut bytes = vec![0_usize; count];
+        // How many of a partition's records there are up to the last one that hashes to another partition.
+        let mut misplaced_ends = vec![0_usize; count];
         scan_ranges(
             &settings(sink, "search")?,
             (&starts, &ends),
@@ -161,19 +163,30 @@ impl TopicBacklog {
                 let text = written.and_then(|key| key_text(key, &sink.converters.key));
                 let key = text.as_deref().map(str::as_bytes).or(written);
                 // Without a growth, it is the quotes or the envelope that have moved a key.
-                let old_key = if self.topic.has_grown() { written } else { key };
+                let is_reformatted = !self.topic.has_grown() && !self.topic.is_first_backlog;
+                let old_key = if is_reformatted { key } else { written };
                 let old_partition = old_key.and_then(|key| {
                     KeyPartitioner::Murmur2.partition(key, self.topic.old_partitions as u32)
                 });
+                let is_misplaced = old_partition.is_some_and(|old| old as usize != number);
                 partition.records.push(ScannedRecord {
                     offset: record.offset(),
                     time_ms: record.timestamp().to_millis().unwrap_or(0),
                     key_hash: key.map(|key| FixedState::default().hash_one(key)),
-                    seems_moved: old_partition.is_some_and(|old| old as usize != number),
+                    seems_moved: is_misplaced,
                 });
+                if is_misplaced {
+                    misplaced_ends[number] = partition.records.len();
+                }
                 ControlFlow::Continue(())
             },
         )?;
+        if self.topic.is_first_backlog {
+            // Only the current count is known, so it is the misplaced records that precede a growth.
+            for (partition, end) in scanned.iter_mut().zip(misplaced_ends) {
+                partition.set_growth_at(end);
+            }
+        }
         Ok(Window::new(&scanned))
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Keys then move, also between the old partitions, at a time that each producer chooses. While a *merge* is
 //! pending, a task therefore reads ahead in all partitions of the topic, and applies a record only once the
-//! earlier records of its key are applied. That reads every record twice, so it is done only after a growth.
+//! earlier records of its key are applied. That reads every record twice, so it is done only where keys may
+//! have moved. Nothing shows whether a topic has grown before the sink first read it, so that backlog is merged too.
 //!
 //! Quotes or an envelope move keys too, because producers hash a key's bytes. A `key.converter` that removes another
 //! wrapping therefore counts as a growth by no partitions.
@@ -48,6 +49,9 @@ struct PendingMerge {
     until_ms: i64,
     /// The end offset of each partition after that time. The merge ends when all are reached.
     ends: Option<Vec<i64>>,
+    /// See [`Growth::of_first_backlog`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    first_backlog: bool,
 }
 
 /// A topic whose merge is pending.
@@ -57,10 +61,12 @@ pub(super) struct GrownTopic {
     pub(super) id: TopicId,
     pub(super) old_partitions: usize,
     pub(super) partitions: usize,
+    /// The topic may have grown before the sink first read it, from an unknown count.
+    pub(super) is_first_backlog: bool,
 }
 
 impl GrownTopic {
-    /// Otherwise only the format of its keys has changed.
+    /// Otherwise no growth is known: the backlog is the sink's first, or the format of its keys has changed.
     pub(super) fn has_grown(&self) -> bool {
         self.partitions > self.old_partitions
     }
@@ -109,8 +115,42 @@ impl Growth {
                 old_partitions: unfinished.map_or(known, |merge| merge.old_partitions),
                 until_ms: now_ms + PRODUCER_DELAY_MS,
                 ends: None,
+                first_backlog: false,
             }),
         })
+    }
+
+    /// The merge of the records that the sink finds when it first reads a topic, if two partitions may have some.
+    /// `logs` are those of the partitions that are about to start.
+    pub(super) fn of_first_backlog(
+        stored: &StoredOffsets,
+        topic: &str,
+        logs: &BTreeMap<TopicPartition, PartitionLog>,
+    ) -> Result<Option<Self>, Failure> {
+        let mut partitions = 0;
+        let mut empty = 0;
+        let mut has_unread = false;
+        for (topic_partition, log) in logs.iter().filter(|((name, _), _)| name == topic) {
+            partitions = log.partitions;
+            if log.first < log.end {
+                has_unread |= stored.get(topic_partition)?.is_none();
+            } else {
+                empty += 1;
+            }
+        }
+        if !has_unread || partitions < empty + 2 {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            partitions,
+            merge: Some(PendingMerge {
+                old_partitions: partitions,
+                // Waiting for producers would delay the first minutes' events of every new sink.
+                until_ms: 0,
+                ends: None,
+                first_backlog: true,
+            }),
+        }))
     }
 
     /// The write that stores this growth; `None` if `stored` has it already.
@@ -129,11 +169,13 @@ impl Growth {
     }
 
     pub(super) fn pending(&self, topic: &str, id: TopicId) -> Option<GrownTopic> {
+        let merge = self.merge.as_ref()?;
         Some(GrownTopic {
             name: topic.to_owned(),
             id,
-            old_partitions: self.merge.as_ref()?.old_partitions,
+            old_partitions: merge.old_partitions,
             partitions: self.partitions,
+            is_first_backlog: merge.first_backlog,
         })
     }
 
@@ -252,7 +294,7 @@ mod tests {
 
     #[test]
     fn only_more_partitions_than_the_database_knows_of_are_a_growth() {
-        assert_eq!(pending(&[], 12), None, "a first start");
+        assert_eq!(pending(&[], 12), None, "no stored count");
         let counted = [("t:ID:partitions", "2")];
         assert_eq!(pending(&counted, 2), None);
         assert_eq!(pending(&counted, 3), Some((2, 3)));
@@ -261,6 +303,38 @@ mod tests {
         assert_eq!(pending(&uncounted, 3), Some((2, 3)));
         let recreated = [("t:1", "b 7"), ("t:1:start", "0 false")];
         assert_eq!(pending(&recreated, 3), None);
+    }
+
+    #[test]
+    fn a_first_backlog_is_merged_if_two_partitions_may_have_records() {
+        let read = [("t:0", "ID 7"), ("t:0:start", "0 false")];
+        let replaced = [("t:0", "b 7"), ("t:0:start", "0 false")];
+        for (case, rows, partitions, ends, expected) in [
+            ("a first start", &[][..], 3, &[5, 0, 5][..], true),
+            ("an empty topic", &[], 3, &[0, 0, 0], false),
+            ("one partition with records", &[], 3, &[0, 5, 0], false),
+            ("one partition", &[], 1, &[5], false),
+            ("another process has the others", &[], 3, &[5], true),
+            ("a later start", &read, 3, &[9], false),
+            ("a mirror", &replaced, 3, &[9], false),
+        ] {
+            let stored: StoredOffsets = rows
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.replace("ID", &ID.to_string())))
+                .collect();
+            let logs = (0..).zip(ends).map(|(number, &end)| {
+                let log = PartitionLog {
+                    topic_id: ID,
+                    partitions,
+                    first: 0,
+                    end,
+                    commit: None,
+                };
+                (("t".to_owned(), number), log)
+            });
+            let growth = Growth::of_first_backlog(&stored, "t", &logs.collect()).unwrap();
+            assert_eq!(growth.is_some(), expected, "{case}");
+        }
     }
 
     #[test]

@@ -23,6 +23,23 @@ pub(super) struct ScannedPartition {
     pub(super) has_more: bool,
 }
 
+impl ScannedPartition {
+    /// Takes the records from `index` on for those that were written after a growth.
+    pub(super) fn set_growth_at(&mut self, index: usize) {
+        for (place, record) in self.records.iter_mut().enumerate() {
+            record.seems_moved = place >= index;
+        }
+        // The growth may lie beyond the scan, among further records with the same timestamp.
+        if self.has_more
+            && let Some(last_before) = self.records[..index].last()
+            && let Some(last) = self.records.last()
+            && last_before.time_ms == last.time_ms
+        {
+            self.records.truncate(index);
+        }
+    }
+}
+
 /// A record's place in the merged order. The events of a transaction have one timestamp, so ties are common. Then
 /// a record that has not moved comes first, and otherwise the one in the older partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -205,6 +222,49 @@ mod tests {
         assert_eq!([window.limit(0), window.limit(1)], [0, 1]);
         let window = whole(&[&[(1, 7, true)], &[(1, 7, true)]]);
         assert_eq!([window.limit(0), window.limit(1)], [1, 0]);
+    }
+
+    /// The topic grows from 2 to 3 partitions within one transaction, and the sink knows only the second count.
+    #[test]
+    fn ties_of_a_first_backlog_are_ordered_by_the_last_misplaced_record() {
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut logs: [Vec<Sample>; 3] = Default::default();
+            let mut numbers: [Vec<usize>; 3] = Default::default();
+            for number in 0..120 {
+                let key = random.u64(..12);
+                let partition = key % if number < 80 { 2 } else { 3 };
+                logs[partition as usize].push((1, key, partition != key % 3));
+                numbers[partition as usize].push(number);
+            }
+            let most = random.usize(20..70);
+            let mut next = [0_i64; 3];
+            let mut last_numbers = HashMap::new();
+            while next.iter().sum::<i64>() < 120 {
+                let before = next;
+                let mut scanned = Vec::new();
+                for (log, start) in logs.iter().zip(next) {
+                    let mut partition = scan(log, start, most);
+                    let last = partition
+                        .records
+                        .iter()
+                        .rposition(|record| record.seems_moved);
+                    partition.set_growth_at(last.map_or(0, |index| index + 1));
+                    scanned.push(partition);
+                }
+                let mut window = Window::new(&scanned);
+                while let Some(number) =
+                    (0..3).rfind(|&number| next[number] < window.limit(number as i32))
+                {
+                    let offset = next[number] as usize;
+                    let (key, event) = (logs[number][offset].1, numbers[number][offset]);
+                    assert!(last_numbers.insert(key, event) < Some(event), "seed {seed}");
+                    next[number] += 1;
+                    window.advance([(number as i32, next[number])]);
+                }
+                assert_ne!(next, before, "seed {seed}");
+            }
+        }
     }
 
     #[test]

@@ -87,6 +87,26 @@ fn is_waiting(window: &Window, head: &PartitionHead) -> bool {
         .is_some_and(|offset| window.is_waiting(head.topic_partition.1, offset))
 }
 
+fn log_merge(topic: &GrownTopic) {
+    if topic.has_grown() {
+        info!(
+            topic = topic.name,
+            partitions = topic.partitions,
+            "the topic has gained partitions; merging them by timestamp"
+        );
+    } else if topic.is_first_backlog {
+        info!(
+            topic = topic.name,
+            "the topic is new to the sink; merging the backlog of its partitions by timestamp"
+        );
+    } else {
+        info!(
+            topic = topic.name,
+            "key.converter has changed; merging the topic's partitions by timestamp"
+        );
+    }
+}
+
 impl Task {
     /// Stores the growth of the topics whose partitions are about to start, and takes part in their merges. Returns
     /// `false` if another task has written since `stored` was read.
@@ -99,24 +119,19 @@ impl Task {
         let key_wrapping = wrapping_of(&self.context.sink.converters.key);
         for (name, log) in growth::by_topic(logs) {
             let mut pending = None;
-            if let Some(growth) = Growth::current(stored, name, log, key_wrapping, growth::now_ms())
-            {
+            let mut growth = Growth::current(stored, name, log, key_wrapping, growth::now_ms());
+            // Several tasks would wait for each other, also in the many topics that have never grown.
+            if growth.is_none() && self.context.sink.tasks == 1 {
+                growth = Growth::of_first_backlog(stored, name, logs)?;
+            }
+            if let Some(growth) = growth {
                 pending = growth.pending(name, log.topic_id);
                 if let Some(changes) = growth.changes(stored, name, log.topic_id) {
                     if !self.block_on(self.read_model()?.store(&changes))? {
                         return Ok(false);
                     }
-                    if pending.as_ref().is_some_and(GrownTopic::has_grown) {
-                        info!(
-                            topic = name,
-                            partitions = log.partitions,
-                            "the topic has gained partitions; merging them by timestamp"
-                        );
-                    } else {
-                        info!(
-                            topic = name,
-                            "key.converter has changed; merging the topic's partitions by timestamp"
-                        );
+                    if let Some(topic) = &pending {
+                        log_merge(topic);
                     }
                 }
             }

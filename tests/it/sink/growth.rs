@@ -80,6 +80,14 @@ fn several_tasks_ask_for_one_which_merges_the_backlog() {
     run_files(&["check"], &worker, &[&several])
         .expect(2)
         .says(&["from 6 to 7 partitions"]);
+
+    // A new sink knows of no growth, and merges the backlog that it finds.
+    scene.sql("truncate inbox, effect");
+    let added = one.named(&format!("{}-added", scene.name));
+    let mut walpost = Walpost::start(&worker, &[&added]);
+    expect_effects(&mut scene, 1800);
+    assert_eq!(scene.number(OVERTAKEN), Some(0));
+    walpost.stop();
 }
 
 /// The partitioner puts `L4` into partition 1, and `"L4"` into partition 0.

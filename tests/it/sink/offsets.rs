@@ -80,8 +80,8 @@ fn a_read_model_is_built_again_from_the_log() {
 fn a_reset_warns_first_if_the_topic_cannot_rebuild_the_read_model() {
     let mut scene = scene("incomplete");
     let (topic, connector, worker) = (scene.topic("loan"), sink(&scene, EFFECT), scene.worker());
-    let preview =
-        || run_files(&["offsets", "reset", "--dry-run"], &worker, &[&connector]).expect(0);
+    let several = connector.clone().set("tasks.max", "2");
+    let preview = || run_files(&["offsets", "reset", "--dry-run"], &worker, &[&several]).expect(0);
     Writer::new(&scene, 1).events(1, 10);
     assert!(!preview().stdout.contains("warning"));
     scene.kafka.grow_topic(&topic, 2);
