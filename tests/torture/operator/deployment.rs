@@ -10,9 +10,11 @@ use postgres::error::SqlState;
 use serde_json::Value;
 
 use super::plan::{File, Plan};
-use super::tables::{CHANGE_TABLES, Tables};
+use super::tables::{BUFFER_BYTES, CHANGE_TABLES, Tables};
+use crate::marking;
 use crate::support::advice::{Meanwhile, Prediction};
 use crate::support::command::Finished;
+use crate::support::gateway::Gateway;
 use crate::support::postgres::{PASSWORD, Shutdown, USER};
 use crate::support::{
     Connector, Kafka, Postgres, Record, Tail, Worker, cleanup, command, random, scene,
@@ -32,6 +34,8 @@ const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter
 
 pub(super) struct Deployment<'a> {
     pub(super) kafka: &'a Kafka,
+    /// Between walpost and Kafka, if the round's topic is to grow.
+    pub(super) gateway: Option<Gateway>,
     pub(super) plan: &'a Plan,
     pub(super) client: Client,
     postgres: Arc<Postgres>,
@@ -50,9 +54,14 @@ impl<'a> Deployment<'a> {
         let postgres = Postgres::private(&settings);
         postgres.create_database(&name);
         let directory = cleanup::folder("config");
-        let worker_file = worker(kafka, &name, plan).write(&directory);
+        let gateway = plan.grows_from.map(|_| Gateway::to(kafka));
+        let bootstrap = gateway
+            .as_ref()
+            .map_or_else(|| kafka.bootstrap(), Gateway::bootstrap);
+        let worker_file = worker(&bootstrap, &name, plan).write(&directory);
         let mut deployment = Self {
             kafka,
+            gateway,
             plan,
             client: postgres.connect(&name),
             postgres,
@@ -67,6 +76,9 @@ impl<'a> Deployment<'a> {
             File::Debezium => deployment.write_debezium_file(),
             File::Bare => deployment.write_bare_file(),
         }
+        if plan.updates_events {
+            deployment.set("outbox.transaction.buffer.bytes", &BUFFER_BYTES.to_string());
+        }
         deployment
     }
 
@@ -77,6 +89,9 @@ impl<'a> Deployment<'a> {
             (tables, _) => tables.definition(),
         };
         self.client.batch_execute(&script).unwrap();
+        if self.plan.is_marked {
+            self.client.batch_execute(marking::SCHEMA).unwrap();
+        }
     }
 
     fn init(&self) {
@@ -98,11 +113,16 @@ impl<'a> Deployment<'a> {
     }
 
     fn connector_of_database(&self) -> Connector {
-        Connector::new(&self.name, &[("database.hostname", "127.0.0.1")])
+        let connector = Connector::new(&self.name, &[("database.hostname", "127.0.0.1")])
             .set("database.port", &self.postgres.port().to_string())
             .set("database.user", USER)
             .set("database.password", PASSWORD)
-            .set("database.dbname", &self.database)
+            .set("database.dbname", &self.database);
+        if self.plan.is_marked {
+            marking::configure(connector)
+        } else {
+            connector
+        }
     }
 
     fn write_bare_file(&self) {
@@ -254,6 +274,14 @@ impl<'a> Deployment<'a> {
         rows.iter().map(|row| row.get(0)).collect()
     }
 
+    /// The ids of the rows that are marked as sent.
+    pub(super) fn marked_ids(&mut self) -> Vec<String> {
+        if !self.plan.is_marked {
+            return Vec::new();
+        }
+        self.texts("select id::text from outbox where sent_at is not null")
+    }
+
     pub(super) fn slot(&mut self) -> Option<String> {
         self.texts("select slot_name::text from pg_replication_slots where not temporary")
             .pop()
@@ -358,9 +386,9 @@ impl<'a> Deployment<'a> {
 }
 
 /// Keeps the rounds apart on one machine and one broker.
-fn worker(kafka: &Kafka, name: &str, plan: &Plan) -> Worker {
+fn worker(bootstrap: &str, name: &str, plan: &Plan) -> Worker {
     let worker = Worker::new(&[
-        ("bootstrap.servers", &kafka.bootstrap()),
+        ("bootstrap.servers", bootstrap),
         ("listeners", "http://127.0.0.1:0"),
         ("offset.storage.topic", &format!("{name}.offsets")),
         ("offset.storage.partitions", "2"),

@@ -6,11 +6,13 @@
 
 mod deleted_events;
 mod deployment;
+mod growth;
 mod journal;
 mod oracle;
 mod plan;
 mod process;
 mod round;
+mod self_healing;
 mod tables;
 
 use std::collections::BTreeMap;

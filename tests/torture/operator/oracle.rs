@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::deleted_events::DeletedEvents;
 use super::deployment::Deployment;
+use super::growth::Growth;
 use super::plan::Operation;
 use super::tables::{CHANGE_TABLES, Load, POISON_NUMBERS_FROM, Tables};
 use crate::support::advice::{Step, describe};
@@ -44,6 +45,9 @@ pub(super) struct Oracle {
     pub(super) deleted_events: DeletedEvents,
     /// The records that were delivered and have expired, each partition's in their order.
     pub(super) expired: Vec<Record>,
+    /// The rows that were marked as sent when their topic was deleted. No snapshot publishes them again.
+    pub(super) sent_before_wipe: BTreeSet<String>,
+    growth: Growth,
     /// The keys that a connector which has started over has found in its topics without a row.
     inherited_orphans: Vec<String>,
     /// How many of the first events may be out of order. `None` while a snapshot or a step can add to them.
@@ -56,6 +60,12 @@ impl Oracle {
             .get_or_insert_with(|| load.lock_order().len());
         self.deleted_events.note_stream();
         self.since_stream = Some(Vec::new());
+    }
+
+    /// `earlier_events` were written before the growth began, at which time the connector streamed.
+    pub(super) fn note_growth(&mut self, growth: Growth, earlier_events: usize) {
+        self.unordered_events.get_or_insert(earlier_events);
+        self.growth = growth;
     }
 
     pub(super) fn note_operation(&mut self, operation: Operation, has_slot: bool) {
@@ -77,6 +87,7 @@ impl Oracle {
         self.deleted_events.note_operation(operation);
         if operation == Operation::WipeKafka {
             self.expired.clear();
+            self.growth = Growth::default();
         }
     }
 
@@ -115,7 +126,9 @@ impl Oracle {
         let mut seen = BTreeSet::new();
         let mut last_places = BTreeMap::new();
         let present = read(deployment);
-        for record in self.expired.iter().chain(&present) {
+        let mut records: Vec<&Record> = self.expired.iter().chain(&present).collect();
+        self.growth.sort_by_arrival(&mut records);
+        for record in records {
             let n = number(record);
             let place = order[unordered..].iter().position(|other| *other == n);
             if let Some(place) = place
@@ -156,6 +169,9 @@ impl Oracle {
             .iter()
             .filter(|record| topics.contains(&record.topic))
             .chain(&present);
+        if deployment.plan.tables == Tables::Outbox {
+            compare_payloads(deployment, delivered.clone());
+        }
         let (published, orphans) = match deployment.plan.tables {
             // An outbox event whose commit a restore has lost cannot be withdrawn.
             Tables::Outbox => (outbox_events(delivered), Vec::new()),
@@ -171,6 +187,7 @@ impl Oracle {
             match published.get(id) {
                 Some(other) if other == n => {}
                 Some(other) => missing.push(format!("{id}, which has {other} instead of {n}")),
+                None if self.sent_before_wipe.contains(id) => {}
                 None if n.unsigned_abs() >= POISON_NUMBERS_FROM => skipped.push(id),
                 None => missing.push(id.clone()),
             }
@@ -262,7 +279,7 @@ fn rows(deployment: &mut Deployment<'_>) -> Rows {
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-fn read(deployment: &Deployment<'_>) -> Vec<Record> {
+pub(super) fn read(deployment: &Deployment<'_>) -> Vec<Record> {
     let topics = deployment.event_topics();
     let topics = Vec::from_iter(topics.iter().map(String::as_str));
     Tail::new(&deployment.kafka.bootstrap(), &topics).drain_existing()
@@ -272,6 +289,28 @@ fn read(deployment: &Deployment<'_>) -> Vec<Record> {
 fn number(record: &Record) -> u64 {
     assert!(record.value.is_some(), "an event has become a tombstone");
     record.json()["n"].as_u64().unwrap()
+}
+
+/// Panics unless each record, also a duplicate, has the payload that its transaction has committed.
+fn compare_payloads<'a>(
+    deployment: &mut Deployment<'_>,
+    records: impl Iterator<Item = &'a Record>,
+) {
+    let query = "select id::text, payload::text from outbox";
+    let rows = deployment.client.query(query, &[]).unwrap();
+    let payloads: BTreeMap<&str, &str> = rows.iter().map(|row| (row.get(0), row.get(1))).collect();
+    for record in records {
+        let n = number(record);
+        let published = record.json();
+        assert!(
+            published["draft"].is_null(),
+            "event {n} was published as it was inserted, without its update"
+        );
+        if let Some(payload) = payloads.get(record.header("id").unwrap()) {
+            let committed: Value = serde_json::from_str(payload).unwrap();
+            assert!(published == committed, "event {n} differs from its row");
+        }
+    }
 }
 
 fn outbox_events<'a>(records: impl Iterator<Item = &'a Record>) -> Rows {

@@ -135,6 +135,13 @@ pub(super) struct Plan {
     /// The concurrent writers. Without any, the tables change only around the operations.
     pub(super) writers: u8,
     pub(super) habit: Habit,
+    /// Whether the writers insert drafts of their events, and complete them in the same transaction.
+    pub(super) updates_events: bool,
+    /// Whether walpost marks the outbox's rows as sent.
+    pub(super) is_marked: bool,
+    /// From which run on the outbox's topic is due to grow, which it does once while the connector streams. The last
+    /// judgement counts as a further run.
+    pub(super) grows_from: Option<usize>,
     /// Whether the server has `track_commit_timestamp`, from which a recovery learns the order of commits.
     pub(super) tracks_commits: bool,
     pub(super) runs: Vec<Run>,
@@ -189,14 +196,24 @@ impl Plan {
                 break;
             }
         }
+        let file = match number % 8 {
+            0 | 1 | 5 => File::Init,
+            4 => File::Bare,
+            _ => File::Debezium,
+        };
+        // These go by the round's number, so that the first three outboxes have them all. Their periods are coprime,
+        // so that a long run has every combination.
+        let is_outbox = tables == Tables::Outbox;
+        let updates_events = is_outbox && number / 2 % 5 < 2;
+        let is_marked = is_outbox && file != File::Init && matches!(number / 2 % 7, 1 | 4);
+        let grows = is_outbox && (number / 2 % 11).is_multiple_of(2);
         Self {
             number,
             tables,
-            file: match number % 8 {
-                0 | 1 | 5 => File::Init,
-                4 => File::Bare,
-                _ => File::Debezium,
-            },
+            file,
+            updates_events,
+            is_marked,
+            grows_from: grows.then(|| random.usize(..=runs.len())),
             is_exactly_once: match settings.delivery {
                 Some(promise) => promise == Promise::ExactlyOnce,
                 None => number % 3 == 2,
@@ -316,6 +333,15 @@ impl fmt::Display for Plan {
         )?;
         if self.tables == Tables::Outbox {
             write!(f, " that {}", self.habit.name())?;
+        }
+        if self.updates_events {
+            f.write_str(" and update their events")?;
+        }
+        if self.is_marked {
+            f.write_str(", marking")?;
+        }
+        if let Some(run) = self.grows_from {
+            write!(f, ", a growth from run {run} on")?;
         }
         if self.tracks_commits {
             f.write_str(", commit timestamps")?;

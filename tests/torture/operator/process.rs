@@ -9,6 +9,9 @@ use crate::support::pause::{Pause, Pauses};
 use crate::support::table_oracle::problems;
 use crate::support::{Walpost, http, wait};
 
+/// Begins the only alarm that asks for no operator.
+pub(super) const AUTOMATIC_RECOVERY: &str = "an automatic recovery";
+
 pub(super) struct Process {
     pub(super) walpost: Walpost,
     snapshot_pause: Option<Pause>,
@@ -97,7 +100,7 @@ impl Process {
         }
         let recovery = &status["connectors"][0]["recoveries"]["last"];
         if !recovery.is_null() {
-            alarms.push(format!("an automatic recovery: {recovery}"));
+            alarms.push(format!("{AUTOMATIC_RECOVERY}: {recovery}"));
         }
         alarms
     }

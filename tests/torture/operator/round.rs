@@ -7,10 +7,12 @@ use serde_json::Value;
 
 use super::deleted_events::Trace;
 use super::deployment::Deployment;
+use super::growth::{self, Growth};
 use super::journal::Journal;
 use super::oracle::Oracle;
 use super::plan::{Operation, Phase, Plan, Run};
-use super::process::Process;
+use super::process::{AUTOMATIC_RECOVERY, Process};
+use super::self_healing::SelfHealing;
 use super::tables::{Load, Tables, Writer};
 use crate::support::Kafka;
 use crate::support::advice::{self, Follower, Meanwhile, Prediction, State};
@@ -34,6 +36,9 @@ struct Round<'a> {
     /// The dump or the disk snapshot that a later operation restores.
     backup: Option<PathBuf>,
     oracle: Oracle,
+    self_healing: SelfHealing,
+    /// As [`Plan::grows_from`], until the topic has grown.
+    grows_from: Option<usize>,
     has_deleted_delivered_rows: bool,
     /// A restored disk has left the WAL behind the offset, and writes can remove that evidence.
     has_short_wal: bool,
@@ -68,6 +73,8 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
         deployment,
         backup,
         oracle: Oracle::default(),
+        self_healing: SelfHealing::new(plan),
+        grows_from: plan.grows_from,
         has_deleted_delivered_rows: false,
         has_short_wal: false,
     };
@@ -78,7 +85,7 @@ pub(super) fn play(kafka: &Kafka, plan: &Plan, journal: &mut Journal) {
         round.run(index, run);
     }
     round.start(Phase::Judged);
-    round.judge();
+    round.judge(plan.runs.len());
     round.process.stop(true);
     round.deployment.wipe_kafka();
 }
@@ -176,7 +183,7 @@ impl Round<'_> {
                 .wait_until("the slot is in use", |_| self.deployment.is_slot_active()),
             Phase::Snapshot(reads) => self.process.advance(reads),
             Phase::Streaming => self.process.advance(0),
-            Phase::Judged => self.judge(),
+            Phase::Judged => self.judge(index),
         }
         self.compare_with_check(run.until == Phase::Streaming);
         self.start_writers();
@@ -187,6 +194,11 @@ impl Round<'_> {
         self.write();
         if run.until != Phase::Stopped {
             self.finish_phase();
+            self.grow_if_due(index);
+        }
+        // A kill then leaves unacknowledged records on both sides of the growth.
+        if run.is_live || !run.is_killed {
+            growth::end_stall(&self.deployment);
         }
         if run.is_live {
             self.operate(index, run.operation);
@@ -196,8 +208,27 @@ impl Round<'_> {
             self.stop(run.is_killed);
         } else {
             self.stop(run.is_killed);
+            growth::end_stall(&self.deployment);
             self.operate(index, run.operation);
         }
+    }
+
+    /// The caller must end the stall of the old partitions.
+    fn grow_if_due(&mut self, run: usize) {
+        if self.grows_from.is_none_or(|first| run < first) || !self.process.is_streaming() {
+            return;
+        }
+        let topic = self.deployment.event_topics().remove(0);
+        if !self.deployment.kafka.topics().contains_key(&topic) {
+            return;
+        }
+        self.grows_from = None;
+        self.journal.count("operation: a growth of the topic");
+        let earlier_events = self.load.lock_order().len();
+        let growth = Growth::begin(&mut self.deployment, &topic, |client| {
+            self.load.commit_to_each_key(client, &mut self.random);
+        });
+        self.oracle.note_growth(growth, earlier_events);
     }
 
     fn finish_phase(&mut self) {
@@ -235,6 +266,7 @@ impl Round<'_> {
     fn operate(&mut self, index: usize, operation: Operation) {
         self.journal
             .count(&format!("operation: {}", operation.name()));
+        self.self_healing.note_operation(operation);
         let new_name = format!("{}.v{}", self.deployment.name, index + 2);
         match operation {
             Operation::Kill => {}
@@ -262,7 +294,11 @@ impl Round<'_> {
                 }
                 self.follow_output(&finished);
             }
-            Operation::WipeKafka => self.deployment.wipe_kafka(),
+            Operation::WipeKafka => {
+                let marked = self.deployment.marked_ids();
+                self.oracle.sent_before_wipe.extend(marked);
+                self.deployment.wipe_kafka();
+            }
             Operation::Poison => self.load.commit_poison(&mut self.deployment.client),
             Operation::SkipEvent => {
                 self.deployment.set("errors.tolerance", "all");
@@ -345,6 +381,7 @@ impl Round<'_> {
         {
             self.journal.count("operation: a cleanup in the gap");
             self.oracle.deleted_events.add(id, Trace::Cleanup);
+            self.self_healing.note_deleted_rows();
             self.has_deleted_delivered_rows = true;
         }
     }
@@ -377,6 +414,7 @@ impl Round<'_> {
     }
 
     fn follow_advice(&mut self) {
+        self.await_self_healing();
         let mut follower = Follower::new(&self.deployment.connector_file);
         if let Some(meanwhile) = self.meanwhile() {
             follower = follower.checking(meanwhile, None);
@@ -401,6 +439,14 @@ impl Round<'_> {
         self.check_alarms();
     }
 
+    /// Sees what the connector achieves before the first step.
+    fn await_self_healing(&mut self) {
+        if self.self_healing.is_owed() {
+            advice::settle(&mut self.process.walpost, &mut self.deployment.client, &[]).unwrap();
+            self.check_alarms();
+        }
+    }
+
     fn record(&mut self, follower: &Follower, result: Result<(), String>) {
         if !follower.transcript.is_empty() {
             self.journal.note(&follower.transcript);
@@ -418,16 +464,36 @@ impl Round<'_> {
         for alarm in self.process.alarms() {
             self.journal.note(&alarm);
             self.oracle.expect_cause(&alarm);
+            if !alarm.starts_with(AUTOMATIC_RECOVERY) {
+                self.self_healing
+                    .expect_reason(&mut self.deployment, &alarm);
+            } else if self.self_healing.is_owed() {
+                self.journal.count("result: a recovery without an operator");
+            }
         }
     }
 
     /// Follows the advice beside the writers, and again without them. Then judges a new process.
-    fn judge(&mut self) {
+    fn judge(&mut self, run: usize) {
         self.compare_with_check(true);
         self.start_writers();
         self.follow_advice();
+        self.grow_if_due(run);
+        growth::end_stall(&self.deployment);
         self.stop_writers();
         self.write();
+        if self.plan.updates_events {
+            let marking = if self.plan.is_marked {
+                "with"
+            } else {
+                "without"
+            };
+            self.journal.count(&format!(
+                "writers: updates beyond the buffer, {marking} marking"
+            ));
+            self.load
+                .commit_small_and_large(&mut self.deployment.client, &mut self.random);
+        }
         self.follow_advice();
         let status = self.restart();
         self.check_alarms();

@@ -32,24 +32,27 @@ const CHANGING_ROWS: u64 = 8;
 /// So few that the writers often meet at one aggregate.
 const AGGREGATES: u64 = 3;
 
+/// `outbox.transaction.buffer.bytes` where events are updated. One event without padding fits.
+pub(super) const BUFFER_BYTES: usize = 2048;
+
+/// The events of a large transaction. With their padding, it outgrows the buffer in the middle of its updates.
+const LARGE_TRANSACTION_EVENTS: u64 = 4;
+
 /// How the application writes an outbox event. It always locks the aggregate, which gives a key's commits an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Habit {
     LocksFirst,
     /// As Hibernate does. Neither a sequence nor the transaction id then has the order of the commits.
     InsertsFirst,
-    /// Inserts the row without its payload, and sets that in the same transaction.
-    UpdatesEvent,
 }
 
 impl Habit {
-    pub(super) const ALL: [Self; 3] = [Self::LocksFirst, Self::InsertsFirst, Self::UpdatesEvent];
+    pub(super) const ALL: [Self; 2] = [Self::LocksFirst, Self::InsertsFirst];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::LocksFirst => "lock before they insert",
             Self::InsertsFirst => "insert before they lock",
-            Self::UpdatesEvent => "update their event",
         }
     }
 }
@@ -103,6 +106,8 @@ impl Tables {
 pub(super) struct Load {
     tables: Tables,
     habit: Habit,
+    updates_events: bool,
+    is_marked: bool,
     aggregate_type: String,
     /// The numbers of the outbox events, in the order in which they have locked their aggregates.
     lock_order: Arc<Mutex<Vec<u64>>>,
@@ -116,6 +121,8 @@ impl Load {
         let load = Self {
             tables: plan.tables,
             habit: plan.habit,
+            updates_events: plan.updates_events,
+            is_marked: plan.is_marked,
             lock_order: Arc::default(),
             aggregate_type: aggregate_type.to_owned(),
             next_number: Arc::new(AtomicU64::new(EXISTING_ROWS)),
@@ -147,40 +154,74 @@ impl Load {
 
     /// Writes all but the commit. A transaction locks one aggregate or older row at most, and thus cannot deadlock.
     fn write(&self, transaction: &mut Transaction<'_>, random: &mut Rng) -> Result<(), Error> {
+        if self.updates_events && random.u8(..3) == 0 {
+            return self.write_large(transaction, random);
+        }
         let n = self.next_number.fetch_add(1, Ordering::Relaxed);
         match self.tables {
-            Tables::Outbox => self.write_event(transaction, n, random),
+            Tables::Outbox => self.write_events(transaction, &[n], "null", random),
             Tables::ChangeEvents => transaction.batch_execute(&self.changes(n, random)),
         }
     }
 
-    fn write_event(
+    fn write_large(
         &self,
         transaction: &mut Transaction<'_>,
-        n: u64,
         random: &mut Rng,
     ) -> Result<(), Error> {
-        let lock = format!("select pg_advisory_xact_lock(125, {n} % {AGGREGATES});");
-        let insert = self.insert(n, "null");
+        let count = LARGE_TRANSACTION_EVENTS * AGGREGATES;
+        let first = self.next_number.fetch_add(count, Ordering::Relaxed);
+        let numbers: Vec<u64> = (first..first + count)
+            .step_by(AGGREGATES as usize)
+            .collect();
+        self.write_events(transaction, &numbers, PADDING, random)
+    }
+
+    /// The `numbers` belong to one aggregate.
+    fn write_events(
+        &self,
+        transaction: &mut Transaction<'_>,
+        numbers: &[u64],
+        padding: &str,
+        random: &mut Rng,
+    ) -> Result<(), Error> {
+        let lock = format!(
+            "select pg_advisory_xact_lock(125, {} % {AGGREGATES});",
+            numbers[0]
+        );
+        let mut inserts = String::new();
+        let mut updates = String::new();
+        for &n in numbers {
+            if !self.updates_events {
+                inserts += &self.insert(n, padding);
+                continue;
+            }
+            let draft = if random.bool() {
+                "null".to_owned()
+            } else {
+                format!("jsonb_build_object('n', {n}, 'draft', true)")
+            };
+            inserts += &format!(
+                "insert into outbox (aggregatetype, aggregateid, type, payload)
+                 values ('{}', {n} % {AGGREGATES}, 'Draft {n}', {draft});",
+                self.aggregate_type
+            );
+            updates += &format!(
+                "savepoint flush;
+                 update outbox set type = 'Written', payload = jsonb_build_object('n', {n}, 'padding', {padding})
+                 where type = 'Draft {n}';"
+            );
+        }
         let statements = match self.habit {
-            Habit::LocksFirst => lock + &insert,
+            Habit::LocksFirst => format!("{lock} {inserts} {updates}"),
             Habit::InsertsFirst => {
                 // The pause lets another transaction overtake this one.
                 let seconds = random.f32() / 10.0;
-                format!("{insert} select pg_sleep({seconds}); {lock}")
+                format!("{inserts} select pg_sleep({seconds}); {lock} {updates}")
             }
-            Habit::UpdatesEvent => format!(
-                "{lock}
-                 insert into outbox (aggregatetype, aggregateid, type)
-                 values ('{}', {n} % {AGGREGATES}, 'Draft {n}');
-                 savepoint flush;
-                 update outbox set type = 'Written', payload = jsonb_build_object('n', {n})
-                 where type = 'Draft {n}';",
-                self.aggregate_type
-            ),
         };
         transaction.batch_execute(&statements)?;
-        self.lock_order.lock().unwrap().push(n);
+        self.lock_order.lock().unwrap().extend(numbers);
         Ok(())
     }
 
@@ -203,6 +244,25 @@ impl Load {
         }
     }
 
+    /// Commits an outbox event of each aggregate.
+    pub(super) fn commit_to_each_key(&self, client: &mut Client, random: &mut Rng) {
+        let first = self.next_number.fetch_add(AGGREGATES, Ordering::Relaxed);
+        for n in first..first + AGGREGATES {
+            let mut transaction = client.transaction().unwrap();
+            self.write_events(&mut transaction, &[n], "null", random)
+                .unwrap();
+            transaction.commit().unwrap();
+        }
+    }
+
+    /// Commits updated events in transactions on both sides of the buffer's size.
+    pub(super) fn commit_small_and_large(&self, client: &mut Client, random: &mut Rng) {
+        self.commit_to_each_key(client, random);
+        let mut transaction = client.transaction().unwrap();
+        self.write_large(&mut transaction, random).unwrap();
+        transaction.commit().unwrap();
+    }
+
     /// Commits a row that is too large for its topic, and a good one after it.
     pub(super) fn commit_poison(&self, client: &mut Client) {
         let n = self.next_number.fetch_add(1, Ordering::Relaxed);
@@ -218,9 +278,9 @@ impl Load {
         client.batch_execute(&statements).unwrap();
     }
 
-    /// Commits an outbox event, deletes its row, and returns its id.
+    /// Commits an outbox event, deletes its row, and returns its id. Marking requires that no unsent row is deleted.
     pub(super) fn commit_and_delete(&self, client: &mut Client) -> Option<String> {
-        if self.tables != Tables::Outbox {
+        if self.tables != Tables::Outbox || self.is_marked {
             return None;
         }
         let n = self.next_number.fetch_add(1, Ordering::Relaxed);
