@@ -22,8 +22,9 @@ export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
 # What the tiers of tests/tiers.txt need beside one Postgres and one Kafka.
-FOR_EXTENDED = applications aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus watermill wagtail browser patroni pg_upgrade postgis pgvector 14 17 18 19
-FOR_TESTS = $(FOR_EXTENDED) previous_debezium debian drivers spring maintenance collector clickhouse image helm kafka-3.4.1 13
+FOR_EXTENDED = python_drivers aws kubernetes debezium registry pgbouncer prometheus browser pg_upgrade 17 18
+FOR_TESTS = $(FOR_EXTENDED) applications previous_debezium old_debezium mirror_maker watermill wagtail patroni postgis pgvector \
+    debian drivers spring maintenance collector clickhouse image helm kafka-3.4.1 13 14 19
 
 # The producer, security, poison and exactly-once tests, which `make test-batching` and `make test-librdkafka` repeat.
 TRANSPORT_TESTS = producer:: kafka:: tls:: credentials:: deadletter:: publish::outage:: postgres::oldest:: exactly_once \
@@ -72,7 +73,7 @@ test: ## all unit tests, and an integration test for each guarantee and command
 	@tests/install-beside '$(TEST) --no-run --lib --bins --test it'
 	@tests/run quick $(TEST)
 
-test-extended: ## the other integration tests of .ci/run; TESTS="sink:: offset::" narrows any tier
+test-extended: ## the other integration tests of .ci/run, one for each mechanism; TESTS="sink:: offset::" narrows any tier
 	$(INSTALL) $(FOR_EXTENDED)
 	@tests/run extended $(TEST)
 
@@ -98,7 +99,7 @@ mutants-check: ## verify that every module of `make mutants` exists and has unit
 
 ##@ Long tests and measurements
 
-test-weekly: ## the integration tests that .ci/run leaves out, such as packages, the chart and further server versions
+test-weekly: ## the integration tests that .ci/run leaves out: variants, packages, the chart and further server versions
 	$(INSTALL) $(FOR_TESTS)
 	@tests/run weekly $(TEST)
 	@$(if $(TESTS),,$(MAKE) --no-print-directory check-targets)

@@ -22,6 +22,7 @@
 #       debian               a Debian that boots beside this one, to install packages in
 #       prometheus           Prometheus and promtool
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
+#       python_drivers       only those in Python
 #       applications         the drivers and ORMs of the manual's sample services; needs Go and Python
 #       spring               Spring Boot with Hibernate, Flyway and Spring Kafka; needs JDK 25
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
@@ -62,6 +63,9 @@ spring_boot_version=4.2.0
 zig_version=0.17.1
 zigbuild_version=0.24.1
 declare -A postgres_versions=([13]=13.22.0 [14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0 [19]=19.0.0)
+
+# Maven ends before the optimizing compiler pays off.
+export MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}"
 
 # shellcheck source=tests/services/distribution.sh
 source "$here/distribution.sh"
@@ -435,12 +439,12 @@ drivers() {
 }
 
 python_drivers() {
+    have pip3 || apt_install python3-pip
     driver python pip3 'psycopg[binary]==3.3.10' confluent-kafka==2.16.2 kafka-connect-py==1.0.0
 }
 
 # For docs/publish-from-your-application.md and docs/orms.md. The Java sample uses Debezium's JDBC driver.
 applications() {
-    have pip3 || apt_install python3-pip
     jdk
     debezium
     python_drivers
@@ -485,7 +489,8 @@ drivers_for_partitioners() { drivers_for_go "$@"; }
 
 drivers_for_compose() { GOBIN=$PWD go install "$@"; }
 
-drivers_for_python() { pip3 install --target . "$@"; }
+# The tests import few of the modules, and Python compiles those when it needs them.
+drivers_for_python() { pip3 install --no-compile --target . "$@"; }
 
 drivers_for_node() { npm install --prefix . "$@"; }
 
@@ -616,9 +621,9 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         previous_debezium | old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | maintenance | pgvector) "$part" ;;
-        book | pngquant | registry | watermill | wagtail | clickhouse | torture_kafka | applications | spring) "$part" ;;
+        book | pngquant | registry | watermill | wagtail | clickhouse | torture_kafka | applications | python_drivers | spring) "$part" ;;
         kafka-[0-9]*) kafka_version=${part#kafka-} kafka ;;
         [0-9]*) postgres "$part"; dump_tools "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, applications, spring, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, kafka-VERSION, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, previous_debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, maintenance, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, python_drivers, applications, spring, collector, watermill, wagtail, clickhouse, browser, image, helm, zig, book, pngquant, kafka-VERSION, and versions of Postgres" ;;
     esac
 done
