@@ -182,7 +182,11 @@ fn a_dropped_table_is_a_partition_only_if_it_was_recorded_as_one() {
 
 #[test]
 fn the_initial_snapshot_obeys_the_row_filters() {
-    let mut scene = Scene::bare("row_filters", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare(
+        "row_filters",
+        Postgres::shared_at_least(15),
+        Kafka::shared(),
+    );
     let name = scene.name.clone();
     scene.sql(ITEM);
     scene.sql(&format!(
@@ -298,7 +302,7 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
 
 #[test]
 fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
-    let mut scene = Scene::bare("successor", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare("successor", Postgres::shared_at_least(15), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(&format!(
         "create table listed (id int primary key, ssn text); create table filtered (id int primary key);
@@ -338,7 +342,7 @@ fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
 
 #[test]
 fn a_new_slot_and_publication_leave_out_what_has_lost_a_restriction() {
-    let mut scene = Scene::bare("lost_slot", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare("lost_slot", Postgres::shared_at_least(15), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(&format!(
         "create table orders (id int primary key); insert into orders values (1);
@@ -559,7 +563,11 @@ fn a_new_partition_keeps_the_rules_of_a_root_that_was_renamed_or_dropped() {
 
 #[test]
 fn the_root_of_partitions_with_column_lists_is_not_added() {
-    let mut scene = Scene::bare("listed_parts", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare(
+        "listed_parts",
+        Postgres::shared_at_least(15),
+        Kafka::shared(),
+    );
     let name = scene.name.clone();
     scene.sql(ITEM);
     scene.sql(&format!(
@@ -634,7 +642,7 @@ fn an_outbox_publishes_a_partition_that_came_and_went() {
 
 #[test]
 fn check_advises_no_full_identity_beside_a_column_list() {
-    let mut scene = Scene::bare("no_full", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare("no_full", Postgres::shared_at_least(15), Kafka::shared());
     scene.sql("create table orders (id int primary key, note text, ssn text)");
     let connector = super::with_placeholder(connector(&scene));
     let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]).expect(0);

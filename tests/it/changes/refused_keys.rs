@@ -72,7 +72,7 @@ fn the_start_and_check_refuse_a_key_unless_the_file_makes_it_harmless_or_names_i
 
 #[test]
 fn beside_a_column_list_the_steps_keep_the_applications_updates_working() {
-    let mut scene = Scene::bare("listed_key", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare("listed_key", Postgres::shared_at_least(15), Kafka::shared());
     scene.sql(
         "create table orders (id int primary key, note text not null, secret text);
          create table unlisted (id int primary key, note text not null); insert into orders values (1, 'a');

@@ -14,7 +14,7 @@ const KEYS: usize = 16;
 
 /// The slot names are fixed, so each test has its own server.
 fn scene(outbox: &str) -> Scene {
-    let mut scene = Scene::bare("split", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare("split", Postgres::shared_at_least(15), Kafka::shared());
     scene.sql(&file(outbox));
     scene
 }

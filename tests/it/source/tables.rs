@@ -9,7 +9,7 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, verification};
 #[test]
 fn columns_are_matched_by_name_when_the_publication_lists_some() {
     // Column lists came with 15.
-    let mut scene = Scene::on("tables", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::on("tables", Postgres::shared_at_least(15), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(&format!(
         "drop table outbox;

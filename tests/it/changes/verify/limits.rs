@@ -353,7 +353,7 @@ fn rows_that_stay_in_another_topic_or_under_an_older_key_schema_are_not_verified
 
 #[test]
 fn a_table_that_row_filters_split_needs_a_limit_for_its_deletes() {
-    let mut scene = Scene::bare("split", Postgres::at_least(15, &[]), Kafka::shared());
+    let mut scene = Scene::bare("split", Postgres::shared_at_least(15), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(&format!(
         r#"create table "Part" (id int primary key); create table part (id int primary key);
