@@ -65,8 +65,8 @@ fn expect_events(scene: &Scene, aggregate: &str, expected: &[i64]) {
 fn wal_evidence(scene: &mut Scene, release: &Path) {
     let offsets = fixtures::offsets(release);
     if offsets.iter().any(|it| fixtures::last_commit(it).is_some()) {
-        run_files(&["run"], &scene.worker(), &[&scenario::source(scene)])
-            .says(&["has other commits"]);
+        let source = scenario::source(scene).stopping_at_gaps();
+        run_files(&["run"], &scene.worker(), &[&source]).says(&["has other commits"]);
         fixtures::confirm_commits(scene, &offsets);
     }
 }
