@@ -120,7 +120,8 @@ impl Stored {
 
     /// `create` makes the database with the recorded name, and its tables.
     pub(super) fn restore(&self, create: impl FnOnce(Arc<Postgres>, &str) -> Scene) -> Scene {
-        self.restore_on(Postgres::private(&[]), create)
+        // Autovacuum can take the recorded OIDs while the test waits for Kafka to start.
+        self.restore_on(Postgres::private(&[("autovacuum", "off")]), create)
     }
 
     /// As [`Stored::restore`], on this new private server.
