@@ -45,6 +45,8 @@ fn assert_survives(text: &str) {
     for retired in ["walpost_transforms", "walpost_snapshot_skipped"] {
         members.shift_remove(retired);
     }
+    // One event is also what an absent count means.
+    members.retain(|name, value| name != "lsn_events_processed" || *value != 1);
     let text = Value::Object(members).to_string();
     let stored = offset.stored.unwrap();
     let draft = match stored.position {

@@ -145,9 +145,15 @@ fn what_every_release_knew_of_its_tables_still_applies() {
 }
 
 fn expect_losses(scene: &Scene) {
+    // Releases before 0.10.0 did not store which columns a list leaves out.
+    let unlisted = if offset(scene).to_string().contains("walpost_hidden_names") {
+        "column public.listed.secret is no longer hidden"
+    } else {
+        "column public.listed.secret may have been outside a column list"
+    };
     run_files(&["check"], &scene.worker(), &[&source(scene)]).says(&[
         "public.filtered has lost its row filter",
-        "column public.listed.secret may have been outside a column list",
+        unlisted,
         "column public.people.shown was hidden as secret",
         "column public.pieces.secret has the name of the hidden",
         "public.included has lost the exclusion",
