@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use super::fixtures::{Stored, TABLE_STATE, confirm_commits};
-use super::replay;
+use super::releases;
 use super::scenario::{self, RECORDED_LSN, request, wait_body};
 use crate::changes;
 use crate::support::command::run_files;
@@ -124,8 +124,11 @@ pub(super) fn record(release: &Path) {
 
 #[test]
 fn what_every_release_knew_of_its_tables_still_applies() {
-    for file in replay::recordings(FILE) {
-        let stored = Stored::read(&file);
+    let mut releases = releases();
+    releases.retain(|release| release.join(FILE).exists());
+    assert!(!releases.is_empty());
+    for release in releases {
+        let stored = Stored::read(&release.join(FILE));
         let mut scene = stored.restore(|server, name| database(server, name, "filtered, listed"));
         scene.sql("select pg_create_logical_replication_slot(current_database(), 'pgoutput')");
         scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::fixtures::{Stored, confirm_commits};
+use super::releases;
 use super::scenario::{self, RECORDED_LSN, request};
-use super::{doubts, releases, unfinished};
 use crate::support::{Postgres, Scene, Walpost, random, wait};
 
 /// How many OIDs a statement takes depends on the major version.
@@ -46,19 +46,10 @@ pub(super) fn begin() -> Scene {
     scene
 }
 
-/// The release 0.8.0. Most of its fixtures have all the members of 0.7.0's, and only members of 0.9.0's.
-const INTERMEDIATE: &str = "e350fbc7";
-
-/// Its fixtures that have a member of their own.
-const DISTINCT: [&str; 2] = [doubts::FILE, unfinished::FILE];
-
-/// The fixture of this name, of each release that has it. The intermediate ones need `WALPOST_ALL_RELEASES`.
+/// The fixture of this name, of each release that has it.
 pub(super) fn recordings(name: &str) -> Vec<PathBuf> {
     let mut files = Vec::from_iter(releases().iter().map(|release| release.join(name)));
     files.retain(|file| file.exists());
-    if !DISTINCT.contains(&name) && std::env::var_os("WALPOST_ALL_RELEASES").is_none() {
-        files.retain(|file| !file.ends_with(Path::new(INTERMEDIATE).join(name)));
-    }
     assert!(!files.is_empty(), "no release has {name}");
     files
 }

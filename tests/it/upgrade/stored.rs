@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::scenario::{self, RECORDED_LSN, other_source, request, wait_body};
-use super::{fixtures, releases, replay, root, surface};
+use super::{fixtures, releases, root, surface};
 use crate::reconcile::{expect, reconcile, reconciliation};
 use crate::sink::{Writer, expect_effects};
 use crate::support::command::run_files;
@@ -14,8 +14,7 @@ const UNVERSIONED: &str = "have no header version";
 
 #[test]
 fn stored_state_of_every_release_is_resumed() {
-    for file in replay::recordings(fixtures::STORED) {
-        let release = file.parent().unwrap().to_owned();
+    for release in releases() {
         let mut scene = fixtures::restore(&release);
         // One partition each, so that events of different aggregates have an order too.
         let topics = ["order", "file", "cluster"].map(|name| (scene.topic(name), 1));
