@@ -19,6 +19,10 @@ use crate::sink::position::{PartitionLog, TopicId, TopicPartition};
 /// Between two scans, each of which opens its own connections.
 const MIN_SCAN_PAUSE: Duration = Duration::from_millis(500);
 
+/// No further scan begins in a step after this time. A task with many new topics would otherwise not poll for so
+/// long that it leaves its consumer group.
+const SCAN_TIME_PER_STEP: Duration = Duration::from_secs(1);
+
 /// A window that holds records back is replaced after this many pauses, even if it is not used up. A partition may
 /// be blocked, and another task's window may order records differently if their timestamps do not ascend.
 const PAUSES_PER_WINDOW: u32 = 10;
@@ -172,10 +176,11 @@ impl Task {
             let is_joined = assignment.group.state().is_joined;
             self.is_starting = !is_joined || !assignment.unresolved().is_empty();
         }
+        let scans_until = Instant::now() + SCAN_TIME_PER_STEP;
         let mut merges = std::mem::take(&mut self.merges);
         let outcome = merges
             .values_mut()
-            .try_for_each(|merge| self.limit_topic(assignment, merge));
+            .try_for_each(|merge| self.limit_topic(assignment, merge, scans_until));
         self.merges = merges;
         outcome
     }
@@ -184,6 +189,7 @@ impl Task {
         &mut self,
         assignment: &mut Assignment<'_>,
         merge: &mut Merge,
+        scans_until: Instant,
     ) -> Result<(), Failure> {
         let heads = assignment.heads(&merge.topic.name);
         if heads.is_empty() {
@@ -199,7 +205,7 @@ impl Task {
                 self.follow_other_tasks(&merge.topic, window, &heads)?;
             }
         }
-        if merge.needs_scan(&heads) {
+        if Instant::now() < scans_until && merge.needs_scan(&heads) {
             let began = Instant::now();
             let scanned = self.scan_backlog(assignment, merge)?;
             let mut pause = MIN_SCAN_PAUSE;
