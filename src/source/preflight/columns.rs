@@ -216,13 +216,13 @@ impl<'a> Check<'a> {
 /// Whether the rows of a selected table are meant to be events. A connector of only logical messages may select
 /// tables too: all of them by default, or one for its heartbeats.
 fn expects_events(connector: &SourceConnector, table: &Table) -> bool {
-    if !connector.decodes_messages() {
-        return true;
-    }
+    let has_messages = connector.decodes_messages();
     let has_payload = connector.routing.transforms.iter().any(|transform| {
-        matches!(&transform.kind, TransformKind::EventRouter(router) if table.column(&router.payload).is_some())
+        matches!(&transform.kind, TransformKind::EventRouter(router)
+            if table.column(&router.payload).is_some()
+                || (!has_messages && router.computed_column(&router.payload).is_some()))
     });
-    has_payload && !may_be_empty(connector)
+    has_payload && !(has_messages && may_be_empty(connector))
 }
 
 /// What a property needs of its column's type.

@@ -106,6 +106,13 @@ fn a_table_that_no_predicate_matches_is_reported_once_and_counted() {
         2,
         &["no router takes any of the connector's tables", UNROUTED],
     );
+    // A table for heartbeats may exist before the migration that creates the outbox.
+    let without_outbox = connector
+        .clone()
+        .set("table.include.list", "public.(other|later)");
+    run_files(&["check"], &scene.worker(), &[&without_outbox])
+        .expect(0)
+        .warns(&[&format!("{UNROUTED} public.other")]);
 
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing(UNROUTED);
     walpost.wait_streaming();
