@@ -50,6 +50,12 @@ jobs:
     with:
       command: .ci/run
 
+  weekly:
+    needs: names
+    uses: ./.github/workflows/ci.yml
+    with:
+      command: make test-weekly
+
   # .ci/run links the system's OpenSSL, whose rules differ from those of the bundled version.
   tls:
     needs: names
@@ -151,7 +157,7 @@ jobs:
   # The only job that may write. The event decides, because a manual run can start from a tag too.
   publish:
     if: github.event_name == 'push'
-    needs: [names, ci, tls, compose, files, chart, images]
+    needs: [names, ci, weekly, tls, compose, files, chart, images]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
