@@ -303,7 +303,7 @@ fn a_lost_offset_is_made_good_by_the_slot() {
     let folder = crate::support::cleanup::folder("offsets");
     let file = folder.join("offsets.json");
     let worker = scene.worker().positions_in(&file);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let mut walpost = Walpost::start(&worker, &[&scene.connector().stopping_at_gaps()]);
     walpost.wait_ready();
     for n in 1..=10 {
         scene.event("k", n);
