@@ -10,6 +10,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod _slow;
 mod advice;
 mod avro;
 mod changes;

@@ -8,7 +8,7 @@ use crate::support::manual::read;
 use crate::support::plain::plain;
 
 /// `.ci/run` must stay within its time, so this number may fall but never rises.
-const MOST_TESTS_IN_CI: usize = 675;
+const MOST_TESTS_IN_CI: usize = 674;
 
 const LIST: &str =
     "a::one: test\na::one_more: test\nb::c::two: test\nbc::three: test\n\n4 tests, 0 benchmarks\n";

@@ -16,7 +16,7 @@ mod samples;
 mod scenario;
 mod settings;
 mod snapshot_queue;
-mod stored;
+pub(crate) mod stored;
 mod surface;
 mod table_waits;
 mod takeover;

@@ -12,8 +12,7 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, wait};
 /// The recorded event U1 has no version.
 const UNVERSIONED: &str = "have no header version";
 
-#[test]
-fn stored_state_of_every_release_is_resumed() {
+pub(crate) fn resume_every_release() {
     for release in releases() {
         let mut scene = fixtures::restore(&release);
         // One partition each, so that events of different aggregates have an order too.
