@@ -4,6 +4,7 @@ use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table};
 use super::route_table;
 use super::transform::missed_columns;
+use super::unlisted::{UnlistedTable, unlisted_tables};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
@@ -23,12 +24,26 @@ const TRUNCATED_INSTEAD: &str = "is not masked, because column.truncate.to.<n>.c
 /// A column that is published although a rule or a transform means to hide it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ExposedColumn {
-    /// Its `schema.table.column`.
+    /// Its `schema.table.column`, or the `schema.table` if the cause concerns the whole table.
     path: String,
     /// The cause, and how to hide the column.
     pub(crate) text: String,
-    /// It is in the record's key, from which no rule removes it.
-    is_key: bool,
+    exposure: Exposure,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Exposure {
+    InValue,
+    /// No rule removes a column from the record's key.
+    InKey,
+    /// The include list hides every column of the table. Accepting the key would publish empty rows.
+    OfTable(UnlistedTable),
+}
+
+impl Exposure {
+    fn of_column(is_key: bool) -> Self {
+        if is_key { Self::InKey } else { Self::InValue }
+    }
 }
 
 /// Returns each such column that is not accepted.
@@ -49,11 +64,20 @@ pub(crate) fn exposed_columns(
     if matches!(routing, TableRouting::Filtered | TableRouting::Unrouted(_)) {
         return Vec::new();
     }
+    if matches!(routing, TableRouting::ChangeEvents(_))
+        && let Some(table) = unlisted_table(connector, resolved)
+    {
+        return vec![ExposedColumn {
+            path: table.root.clone(),
+            text: table.text(),
+            exposure: Exposure::OfTable(table),
+        }];
+    }
     let unqualified = resolved.unqualified_rules.iter();
     let mut exposed = Vec::from_iter(unqualified.map(|rule| ExposedColumn {
         path: rule.path.clone(),
         text: rule.text(),
-        is_key: false,
+        exposure: Exposure::InValue,
     }));
     // The key of an outbox event is a column of the value, to which the rules apply.
     let options = connector.change_events.as_ref();
@@ -72,8 +96,12 @@ pub(crate) fn exposed_columns(
             {
                 let path = format!("{root}.{name}");
                 let text = format!("column {path} is in {property}, but {NOT_A_FIELD}");
-                let is_key = is_key(index);
-                exposed.push(ExposedColumn { path, text, is_key });
+                let exposure = Exposure::of_column(is_key(index));
+                exposed.push(ExposedColumn {
+                    path,
+                    text,
+                    exposure,
+                });
             }
         }
     }
@@ -97,11 +125,28 @@ pub(crate) fn exposed_columns(
                 "column {} {cause}",
                 rule.hidden_as.as_ref().unwrap_or(&path)
             );
-            let is_key = is_key(index);
-            exposed.push(ExposedColumn { path, text, is_key });
+            let exposure = Exposure::of_column(is_key(index));
+            exposed.push(ExposedColumn {
+                path,
+                text,
+                exposure,
+            });
         }
     }
     exposed
+}
+
+fn unlisted_table(connector: &SourceConnector, resolved: &ResolvedTable) -> Option<UnlistedTable> {
+    if connector.routing.columns.filter.include.is_empty()
+        || resolved.rules.is_empty()
+        || resolved.rules.iter().any(|rule| rule.is_shown)
+    {
+        return None;
+    }
+    Some(UnlistedTable {
+        root: resolved.rule_names.last()?.clone(),
+        names: resolved.rule_names.clone(),
+    })
 }
 
 fn cause_in_value(rule: &ColumnRule, column: &BoundColumn) -> Option<String> {
@@ -132,9 +177,23 @@ pub(crate) fn verify_hidden(
     if exposed.is_empty() || !rules.mismatch.fails {
         return Ok(());
     }
+    let unlisted: Vec<&UnlistedTable> = exposed
+        .iter()
+        .filter_map(|column| match &column.exposure {
+            Exposure::OfTable(table) => Some(table),
+            Exposure::InValue | Exposure::InKey => None,
+        })
+        .collect();
+    if !unlisted.is_empty() {
+        let problem = unlisted_tables(connector, &unlisted)
+            .see("docs/hide-columns.md#a-rule-does-not-hide-its-column");
+        return Err(Failure::of(Class::Config, problem).coded(LogCode::ColumnRuleMismatch));
+    }
     let causes = Vec::from_iter(exposed.iter().map(|it| it.text.as_str()));
     let paths = Vec::from_iter(exposed.iter().map(|it| it.path.as_str()));
-    let hideable = exposed.iter().filter(|it| !it.is_key);
+    let hideable = exposed
+        .iter()
+        .filter(|column| column.exposure == Exposure::InValue);
     let hideable = Vec::from_iter(hideable.map(|it| it.path.as_str()));
     let problem = Diagnostic::new(causes.join("; ")).within(ColumnMismatch::STOPS);
     let problem = rules

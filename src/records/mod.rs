@@ -40,6 +40,7 @@ mod topic;
 mod transaction;
 mod transform;
 mod types;
+mod unlisted;
 mod value;
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod dry_run;
 mod hidden;
 mod hidden_by_transforms;
 mod hidden_guard;
+mod include_list;
 mod incremental;
 mod init;
 mod migrations;
