@@ -106,14 +106,31 @@ impl Notice {
     }
 }
 
-/// A property name with invisible characters escaped, and without the salt that Debezium puts there.
+/// Where the salt of Debezium's `column.mask.hash.<algorithm>.with.salt.<salt>` begins in `text`. That also covers
+/// the spelling of an environment variable, and a name with a typo in either half.
+pub(super) fn salt_start(text: &str) -> Option<usize> {
+    let mut dotted = text.to_ascii_lowercase();
+    if !dotted.contains('.') {
+        dotted = dotted.replace('_', ".");
+    }
+    [".with.salt.", "column.mask.hash."]
+        .into_iter()
+        .find_map(|before| Some(dotted.find(before)? + before.len()))
+}
+
+/// A property name without the salt that Debezium puts there.
+pub(super) fn without_salt(name: &str) -> String {
+    match salt_start(name) {
+        Some(start) => format!("{}***", &name[..start]),
+        None => name.to_owned(),
+    }
+}
+
+/// A property name with invisible characters escaped, and without its salt.
 pub(crate) fn printable(name: &str) -> String {
-    const SALT: &str = ".with.salt.";
     // Unicode counts the Hangul fillers as letters.
     const FILLERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
-    if let Some((stem, _)) = name.split_once(SALT) {
-        return format!("{}{SALT}***", printable(stem));
-    }
+    let name = without_salt(name);
     let mut printed = String::new();
     for (at, c) in name.char_indices() {
         let is_inner_space = c == ' ' && at > 0 && at + 1 < name.len();

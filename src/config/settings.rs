@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::loading::written::contains_secret;
 use super::problem::Findings;
+use super::problem::without_salt;
 use super::properties::{Family, Kind, Property};
 use super::validated::{NameFilter, Pattern};
 use super::value;
@@ -50,7 +51,7 @@ impl Setting {
 /// Only the name: the value may be a secret.
 impl fmt::Debug for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
+        f.write_str(&without_salt(&self.name))
     }
 }
 

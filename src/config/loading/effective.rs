@@ -6,7 +6,7 @@ use crate::config::check::{Scope, belongs_to_worker, connector_scope};
 use crate::config::connector::{is_reconciliation, is_sink};
 use crate::config::converters::CONVERTERS;
 use crate::config::files::Pairs;
-use crate::config::problem::Findings;
+use crate::config::problem::{Findings, without_salt};
 use crate::config::properties::{KAFKA, LIBRDKAFKA, Status, WORKER, families};
 use crate::config::settings::{Setting, Settings};
 use crate::config::validated::Transform;
@@ -78,7 +78,7 @@ fn settings<'a>(pairs: impl Iterator<Item = &'a (String, String)>) -> Settings {
 fn masked(settings: &Settings) -> Pairs {
     let pair = |Setting { name, value, .. }: &Setting| {
         let shown = if is_masked(name, value) { MASK } else { value };
-        (name.clone(), shown.to_owned())
+        (without_salt(name), shown.to_owned())
     };
     settings.iter().map(pair).collect()
 }

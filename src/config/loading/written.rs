@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::common::url::credentials_with_password;
 use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 use crate::config::placeholder::replace_placeholders;
+use crate::config::problem::{salt_start, without_salt};
 use crate::config::properties::{Kind, families};
 
 /// What stands before the settings of Kafka producers and consumers in a connector's file.
@@ -59,6 +60,7 @@ impl Properties {
                 MASK.clone_into(value);
             }
         }
+        self.mask_salts();
     }
 
     /// Hides the secrets, except for a value that consists only of placeholders.
@@ -68,6 +70,15 @@ impl Properties {
                 MASK.clone_into(value);
             }
         }
+        self.mask_salts();
+    }
+
+    /// A salt is a part of its property's name. Names that differ only in the salt become one.
+    fn mask_salts(&mut self) {
+        self.0 = std::mem::take(&mut self.0)
+            .into_iter()
+            .map(|(name, value)| (without_salt(&name), value))
+            .collect();
     }
 
     /// The names of the secrets whose value is a mask. A name that only sounds secret does not count:
@@ -95,7 +106,8 @@ impl Properties {
 /// Only the names: what is written may be a secret.
 impl fmt::Debug for Properties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
+        let names = self.0.keys().map(|name| without_salt(name));
+        f.debug_set().entries(names).finish()
     }
 }
 
@@ -113,7 +125,7 @@ fn is_header_value(name: &str) -> bool {
     name.ends_with(".value.literal")
 }
 
-/// Masks the lines of a Java stack trace that have a secret. Java's exceptions quote URLs and JAAS
+/// Masks the lines of a Java stack trace that have a secret. Java's exceptions quote URLs, salts and JAAS
 /// entries whole, and their traces stay in the status topic after a takeover.
 pub(crate) fn mask_java_trace(trace: String) -> String {
     if !trace.contains("\n\tat ") {
@@ -121,7 +133,13 @@ pub(crate) fn mask_java_trace(trace: String) -> String {
     }
     let lines: Vec<&str> = trace
         .split('\n')
-        .map(|line| if contains_secret(line) { MASK } else { line })
+        .map(|line| {
+            if contains_secret(line) || salt_start(line).is_some() {
+                MASK
+            } else {
+                line
+            }
+        })
         .collect();
     lines.join("\n")
 }
@@ -164,7 +182,8 @@ pub(in crate::config) fn conceals(name: &str) -> bool {
         "http.header",
         "oauthbearer.config",
     ];
-    is_secret(name) || words.iter().any(|word| lower.contains(word))
+    // In a `.properties` file, the rest of a salt with `:` or `=` becomes a part of the value.
+    is_secret(name) || salt_start(name).is_some() || words.iter().any(|word| lower.contains(word))
 }
 
 /// Whether `value`, which stands under `name`, is not for everybody.
@@ -281,6 +300,29 @@ mod tests {
         assert_eq!(shown.masked_secrets().next(), Some("connection.url"));
         let replacement = config(&[("transforms.password.replacement", MASK)]);
         assert_eq!(replacement.masked_secrets().count(), 0);
+    }
+
+    #[test]
+    fn a_salt_is_masked_in_any_spelling_of_its_property() {
+        for name in [
+            "column.mask.hash.SHA-256.with.salt.planted",
+            "column.mask.hash.v2.MD5.with.salt.planted.with.salt.planted",
+            "column.mask.hash.SHA-256.with.slat.planted",
+            "colum.mask.hash.SHA-256.With.Salt.planted",
+            "COLUMN_MASK_HASH_SHA_256_WITH_SALT_planted",
+        ] {
+            let stored = config(&[(name, "planted=s.t.c")]);
+            let mut for_reader = stored.clone();
+            for_reader.mask();
+            let mut for_local_user = stored.clone();
+            for_local_user.mask_literals();
+            let shown = format!("{:?} {:?} {stored:?}", for_reader.0, for_local_user.0);
+            assert!(!shown.contains("planted"), "{shown}");
+        }
+        let trace = "The 'column.mask.hash.MD5.with.salt.planted' value is invalid\n\tat a.B";
+        assert_eq!(mask_java_trace(trace.to_owned()), "******\n\tat a.B");
+        let alias = "transforms.hash_with_salt.type";
+        assert_eq!(without_salt(alias), alias);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::admin::dlq::{LetterFilter, Selection};
 use crate::common::decoding::Decoded;
-use crate::config::Properties;
+use crate::config::{Properties, printable};
 use crate::worker::herder::{PartitionOffset, Refusal, Target};
 
 /// The parsed body of `POST /connectors`.
@@ -182,7 +182,7 @@ fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     let decoded = Decoded::new(bytes);
     if !decoded.is_intact() {
         let subject = match undecodable_property(&decoded) {
-            Some(name) => format!("the value of {name:?}"),
+            Some(name) => format!("the value of \"{}\"", printable(&name)),
             None => "the body".to_owned(),
         };
         return Err(invalid(format!(
@@ -217,7 +217,8 @@ fn set(members: BTreeMap<String, Box<RawValue>>) -> Result<Properties, Refusal> 
         .into_iter()
         .map(|(name, value)| match text(&name, &value)? {
             None => Err(invalid(format!(
-                "{name}: Null value can not be supplied as the configuration value."
+                "{}: Null value can not be supplied as the configuration value.",
+                printable(&name)
             ))),
             Some(value) => Ok((name, value)),
         });
@@ -252,6 +253,7 @@ fn target(word: &str) -> Result<Target, Refusal> {
 /// booleans become their text, as in Connect.
 fn text(name: &str, value: &RawValue) -> Result<Option<String>, Refusal> {
     let written = value.get();
+    let name = printable(name);
     match written.as_bytes().first() {
         // Only an unpaired surrogate can fail here.
         Some(b'"') => {

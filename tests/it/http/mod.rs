@@ -9,6 +9,7 @@ mod peers;
 mod probes;
 pub(crate) mod rest;
 mod restart;
+mod salts;
 mod search;
 mod secrets;
 mod shared_cause;
