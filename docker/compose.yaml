@@ -104,7 +104,8 @@ services:
       CONNECT_OFFSET_STORAGE_REPLICATION_FACTOR: "1"
       CONNECT_LISTENERS: http://:8083
       # For the web UI's search and buttons. There is no authentication, so keep the port on loopback.
-      CONNECT_REST_WRITE: all
+      # Unlike `all`, this value rejects a web page that reaches the port under its own host name.
+      CONNECT_REST_WRITE: localhost
       WALPOST_DB_PASSWORD: walpost
       # A large transaction is spilled to a temporary file, and only the image's volume is writable.
       TMPDIR: /var/lib/walpost

@@ -30,6 +30,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Worker {
         advertised_port: Some(view.number("rest.advertised.port")).filter(|port| *port > 0),
         writers: match view.choice("rest.write") {
             "all" => Writers::All,
+            "localhost" => Writers::Localhost,
             _ => Writers::Local,
         },
         client: kafka::client(settings, findings),

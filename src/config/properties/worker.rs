@@ -57,7 +57,7 @@ pub(in super::super) static WORKER: Family = Family {
         no_effect("plugin.discovery", Kind::Text, "hybrid_warn", "How plugins are found.", PLUGINS),
         works("rest.host.name", Kind::Text, "", "Old form of `listeners`: its host."),
         works("rest.port", Kind::Number(0, 65535), "8083", "Old form of `listeners`: its port."),
-        works("rest.write", Kind::Choice(&["local", "all"]), "local", "Listeners that accept unauthenticated writes: `local` (bound to loopback) or `all`. Read-only clients see masked secrets. With connector files and `local`, so do all unauthenticated clients."),
+        works("rest.write", Kind::Choice(&["local", "localhost", "all"]), "local", "Listeners that accept unauthenticated writes: `local` (bound to loopback) or `all`. `localhost` treats every listener as local, for a container whose port is published only on loopback. Read-only clients see masked secrets. With connector files, so do all unauthenticated clients, unless the value is `all`."),
         works("rest.advertised.host.name", Kind::Text, "", "Advertised host, part of `worker_id`."),
         works("rest.advertised.port", Kind::Number(0, 65535), "0", "Advertised port; 0 uses the first listener's."),
         no_effect("rest.advertised.listener", Kind::Text, "", "Listener for other workers.", GROUP),

@@ -95,6 +95,8 @@ pub(crate) struct ClusterTopics {
 pub(crate) enum Writers {
     /// Whoever can only be on this machine: listeners bound to loopback.
     Local,
+    /// Whoever addresses any listener as `localhost`, as through a container's port that is published on loopback.
+    Localhost,
     /// Whoever reaches a listener.
     All,
 }

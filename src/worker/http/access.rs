@@ -2,7 +2,7 @@
 //!
 //! Authenticated users may do both, and with `rest.write=all` so may any client. Other clients of a
 //! loopback listener may write, but do not see the secrets of connector files. Cross-origin browser
-//! requests may do neither.
+//! requests may do neither. With `rest.write=localhost`, every listener counts as a loopback listener.
 
 use std::net::IpAddr;
 
@@ -62,7 +62,10 @@ pub(super) async fn guard(
     let (mut parts, body) = request.into_parts();
     let is_trusted =
         policy.writers == Writers::All || parts.extensions.get::<AuthenticatedUser>().is_some();
-    let verdict = may_write(is_trusted, &parts);
+    let listener = parts.extensions.get::<ListenerInfo>();
+    let local =
+        policy.writers == Writers::Localhost || listener.is_some_and(|listener| listener.local);
+    let verdict = may_write(is_trusted, local, &parts);
     if let Err(why) = &verdict
         && !matches!(parts.method, Method::GET | Method::HEAD)
     {
@@ -83,11 +86,7 @@ pub(super) async fn guard(
 }
 
 /// Checks whether a request has write access. The error is the explanation for the client.
-fn may_write(is_trusted: bool, parts: &Parts) -> Result<(), &'static str> {
-    let local = parts
-        .extensions
-        .get::<ListenerInfo>()
-        .is_some_and(|listener| listener.local);
+fn may_write(is_trusted: bool, local: bool, parts: &Parts) -> Result<(), &'static str> {
     if !local && !is_trusted {
         return Err(
             "this listener is read-only because it is reachable from other hosts without \

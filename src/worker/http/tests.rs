@@ -372,6 +372,23 @@ fn other_hosts_change_connectors_only_when_the_worker_file_says_so() {
 }
 
 #[test]
+fn a_port_that_is_published_on_loopback_accepts_changes_only_under_a_local_host_name() {
+    let server = start_with(|config| {
+        config.worker.listeners[0].host = "0.0.0.0".to_owned();
+        config.worker.writers = Writers::Localhost;
+    });
+    for (host, expected) in [
+        ("127.0.0.1:18083", 404),
+        ("localhost:18083", 404),
+        ("rebound.example:18083", 403),
+    ] {
+        let headers = format!("Host: {host}\r\nOrigin: http://{host}\r\n");
+        let (code, _) = ask(&server, "PUT", "/connectors/x/pause", &headers);
+        assert_eq!(code, expected, "{host}");
+    }
+}
+
+#[test]
 fn clients_of_connect_find_out_what_a_path_takes_and_whether_the_worker_is_up() {
     let server = start();
     let options = server.send("OPTIONS /connectors/ HTTP/1.1\r\nHost: here\r\n\r\n");

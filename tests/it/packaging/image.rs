@@ -208,6 +208,8 @@ fn the_compose_file_is_valid_and_mounts_files_that_exist() {
         project["services"]["walpost"]["command"][1],
         "--keep-running"
     );
+    let variables = &project["services"]["walpost"]["environment"];
+    assert_eq!(variables["CONNECT_REST_WRITE"], "localhost");
     let services = project["services"].as_object().unwrap().values();
     let volumes = services.filter_map(|service| service["volumes"].as_array());
     let mounted: Vec<&str> = volumes
