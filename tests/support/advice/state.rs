@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Step;
 use crate::support::sentinel::Sentinel;
-use crate::support::table_oracle::{list, problems};
+use crate::support::table_oracle::{has_queued_its_snapshots, list, problems};
 use crate::support::{Walpost, http, wait};
 
 /// Allows for one interval of the background verification that `walpost init` configures.
@@ -116,6 +116,7 @@ fn is_idle(status: &Value, taken: &[Step]) -> bool {
         }
     });
     !awaits_comparison
+        && has_queued_its_snapshots(connector)
         && problems(status)
             .iter()
             .all(|problem| problem["level"] == "attention" && problem["fails_readiness"] != true)

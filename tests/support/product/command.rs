@@ -59,7 +59,10 @@ impl Finished {
     /// Panics unless the command ended with `code`.
     #[track_caller]
     pub(crate) fn expect(self, code: i32) -> Self {
-        assert_eq!(self.code, Some(code), "{self:#?}");
+        // The summary of `.ci/run` has only the first lines of a failure.
+        let error = self.stderr.lines().find(|line| line.starts_with("error"));
+        let error = error.unwrap_or_default();
+        assert_eq!(self.code, Some(code), "{error}\n{self:#?}");
         self
     }
 

@@ -140,7 +140,7 @@ fn is_settled(status: &Value) -> bool {
     let connector = &status["connectors"][0];
     let has_ended = |it: &Value| it["state"] == "completed" || it["state"] == "stopped";
     let marks = list(&connector["marked_tables"]);
-    connector["state"] == "streaming"
+    has_queued_its_snapshots(connector)
         && matches!(
             status["verdict"]["level"].as_str(),
             Some("well" | "attention")
@@ -152,6 +152,11 @@ fn is_settled(status: &Value) -> bool {
         && problems(status)
             .iter()
             .all(|it| !advice::commands(it).is_empty())
+}
+
+/// Only the stream's first listing queues the snapshot of a table that is new at a start.
+pub(crate) fn has_queued_its_snapshots(connector: &Value) -> bool {
+    connector["state"] == "streaming" && connector["is_listing_tables"] != true
 }
 
 pub(crate) fn problems(status: &Value) -> &[Value] {
