@@ -5,7 +5,7 @@ mod environment;
 mod logs;
 #[cfg(feature = "sabotage")]
 mod sabotage;
-mod tiers;
+pub(crate) mod tiers;
 mod weight;
 
 use std::io::{Read as _, Write as _};

@@ -69,12 +69,17 @@ fn a_wrong_entry_or_an_empty_selection_is_an_error() {
     assert!(error.contains("two in TESTS matches no test"), "{error}");
 }
 
-fn tests_in_ci() -> BTreeSet<String> {
+/// The tests of this binary, as it lists them itself.
+pub(crate) fn listed_tests() -> String {
     let listed = plain(std::env::current_exe().unwrap())
         .arg("--list")
         .output()
         .unwrap();
-    let list = String::from_utf8(listed.stdout).unwrap();
+    String::from_utf8(listed.stdout).unwrap()
+}
+
+fn tests_in_ci() -> BTreeSet<String> {
+    let list = listed_tests();
     let tiers = read("tests/tiers.txt");
     ["quick", "extended"]
         .map(|tier| select_from(&list, &tiers, tier, "").unwrap())

@@ -1,11 +1,10 @@
 //! What the documents name exists.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use super::create_table;
+use crate::kit::tiers::listed_tests;
 use crate::sql::resend::scene;
 
 /// `tests/guarantees.md` names, for each promise, the tests that break without it.
@@ -21,29 +20,17 @@ fn every_test_that_a_guarantee_names_exists() {
         .filter(|text| text.contains("::") && !text.ends_with("::"))
         .collect();
     assert!(named.len() > 40, "the page names its tests");
-    let own = own_tests();
+    let own = listed_tests();
     named.retain(|name| {
         if let Some(path) = name.strip_prefix("it::") {
-            return !own.contains(path);
+            return !own
+                .lines()
+                .any(|line| line.strip_suffix(": test") == Some(path));
         }
         let function = name.rsplit("::").next().unwrap();
         !sources.contains(&format!("fn {function}("))
     });
     assert!(named.is_empty(), "these are not tests: {named:#?}");
-}
-
-/// The tests of this binary, as it lists them itself.
-fn own_tests() -> BTreeSet<String> {
-    let output = Command::new(std::env::current_exe().unwrap())
-        .arg("--list")
-        .output()
-        .unwrap();
-    String::from_utf8(output.stdout)
-        .unwrap()
-        .lines()
-        .filter_map(|line| line.strip_suffix(": test"))
-        .map(str::to_owned)
-        .collect()
 }
 
 /// The text of all Rust files below `folder`.
