@@ -112,7 +112,9 @@ impl Unknown {
         let is_refused = match self {
             Unknown::Warn => false,
             Unknown::Refuse => !is_registry_option(name),
-            Unknown::RefuseTypos => is_typo(file, name),
+            Unknown::RefuseTypos => {
+                is_typo(file, name) || (may_hide_values(file, name) && !is_of_other_connector(name))
+            }
         };
         if is_refused {
             findings.add_problem(origin, name, text.to_owned(), steps);
@@ -141,6 +143,19 @@ impl Unknown {
             );
         }
     }
+}
+
+/// Whether the property `name` may be meant to keep values out of Kafka, so that ignoring it would publish them.
+pub(in crate::config) fn may_hide_values(file: &Settings, name: &str) -> bool {
+    const STARTS: [&str; 3] = ["column.", "table.", "schema."];
+    const CLASSES: [&str; 2] = ["MaskField", "ReplaceField"];
+    let mut transforms = file
+        .iter()
+        .filter(|setting| CLASSES.iter().any(|class| setting.value.contains(class)))
+        .filter_map(|setting| setting.name.strip_suffix("type"))
+        .filter(|prefix| prefix.ends_with('.'));
+    STARTS.iter().any(|start| name.starts_with(start))
+        || transforms.any(|prefix| name.starts_with(prefix))
 }
 
 fn is_of_other_connector(name: &str) -> bool {

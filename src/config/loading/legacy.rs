@@ -1,7 +1,8 @@
 //! Rewrites the properties of Debezium 1.x and 2.x to their current names.
 //!
 //! Debezium 2.0 made `topic.prefix` mandatory and stopped reading the 1.x names. In a file with
-//! `topic.prefix` they are therefore leftovers, and honoring them would change the records.
+//! `topic.prefix` they are therefore leftovers, and honoring them would change the records. Ignoring one that may hide
+//! values would publish those, so that is an error.
 //!
 //! These names apply in a file without `topic.prefix`:
 //!
@@ -14,6 +15,7 @@
 //! | `sanitize.field.names=true` | `field.name.adjustment.mode=avro` |
 //! | `debezium.op.invalid.behavior` | `table.op.invalid.behavior` |
 
+use crate::config::check::unknown::may_hide_values;
 use crate::config::connector::{is_reconciliation, is_sink};
 use crate::config::problem::Findings;
 use crate::config::settings::{Setting, Settings};
@@ -77,7 +79,11 @@ pub(super) fn upgrade(
         None
     };
     let version_1 = ignored.is_none() && settings.get(SERVER_NAME).is_some();
-    let mut file = Upgrade { settings, findings };
+    let mut file = Upgrade {
+        settings,
+        findings,
+        ignores_unknown,
+    };
     file.read_ssl_mode();
     for (old, new) in TABLE_LISTS {
         file.rename(old, new, ignored.filter(|_| selects_tables));
@@ -106,6 +112,7 @@ pub(super) fn upgrade(
 struct Upgrade<'a> {
     settings: &'a mut Settings,
     findings: &'a mut Findings,
+    ignores_unknown: bool,
 }
 
 impl Upgrade<'_> {
@@ -193,20 +200,23 @@ impl Upgrade<'_> {
         };
         self.settings.take(|name| name == old);
         let origin = &setting.origin;
-        match (self.settings.get(new), ignored) {
-            (Some(_), _) => self
-                .findings
-                .warn(origin, old, format!("ignored: {new} replaces it")),
-            (None, Some(reason)) => {
-                self.findings
-                    .warn(origin, old, format!("ignored: {reason}; use {new}"))
-            }
+        let reason = match (self.settings.get(new), ignored) {
+            (Some(_), _) => format!("{new} replaces it"),
+            (None, Some(reason)) => format!("{reason}; use {new}"),
             (None, None) => {
                 self.findings
                     .notice(origin, old, format!("is read as {new}"));
                 self.settings.put(setting.clone());
                 return Some(setting);
             }
+        };
+        let is_repeated = self.settings.get(new) == Some(setting.value.as_str());
+        if may_hide_values(self.settings, old) && !is_repeated && !self.ignores_unknown {
+            let text = format!("would be ignored: {reason}");
+            self.findings.problem_of_name(origin, old, text);
+        } else {
+            self.findings
+                .warn(origin, old, format!("ignored: {reason}"));
         }
         None
     }

@@ -73,11 +73,49 @@ fn names_of_version_1_apply_only_where_they_did() {
         )
     };
     assert_eq!(meaning(""), "old stream true");
-    assert_eq!(meaning("topic.prefix=new"), "new aggregateid false");
+    assert_eq!(
+        meaning("topic.prefix=new\nunknown.properties=warn"),
+        "new aggregateid false"
+    );
     assert_eq!(
         meaning("unknown.properties=warn"),
         "orders aggregateid false"
     );
+}
+
+#[test]
+fn a_property_that_may_hide_values_is_ignored_only_on_request() {
+    let mask = "transforms.mask.type=MaskField$Value\ntransforms.mask.fields=ssn";
+    let replace = "transforms=drop\ntransforms.drop.type=ReplaceField$Value";
+    for (lines, is_rejected) in [
+        ("column.blacklist=s.t.c".to_owned(), true),
+        ("column.whitelist=s.t.c".to_owned(), true),
+        ("table.blacklist=s.t".to_owned(), true),
+        ("column.exclude=s.t.c".to_owned(), true),
+        ("column.mask.with.chars=s.t.c".to_owned(), true),
+        ("schema.excludes=s".to_owned(), true),
+        (mask.to_owned(), true),
+        (format!("{replace}\ntransforms.drop.fields=ssn"), true),
+        (
+            format!("{replace}\ntransforms.drop.exclude=a\ntransforms.drop.blacklist=b"),
+            true,
+        ),
+        (
+            "column.blacklist=s.t.c\ncolumn.exclude.list=s.t.c".to_owned(),
+            false,
+        ),
+        ("schema.history.internal.kafka.topic=h".to_owned(), false),
+        ("transforms.old.type=RegexRouter".to_owned(), false),
+    ] {
+        let file = format!(
+            "{MINIMAL}connector.class=PostgresConnector\ntopic.prefix=shop\nchange.events=true\n{lines}"
+        );
+        assert_eq!(load_file(&file).is_err(), is_rejected, "{lines}");
+        assert!(
+            load_file(format!("{file}\nunknown.properties=warn")).is_ok(),
+            "{lines}"
+        );
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ pub(super) const UNKNOWN: Property = works(
     Kind::Choice(&["refuse", "warn"]),
     "refuse",
     "Whether an unknown property is rejected, or ignored with a warning. If unset in a file that names \
-     Debezium's class, only probable typos are rejected.",
+     Debezium's class, only probable typos and properties that may hide values are rejected.",
 );
 
 /// Walpost's own properties.
@@ -43,8 +43,8 @@ pub(in super::super) static OWN: Family = Family {
             "column.rule.absent.list",
             Kind::Regexes,
             "",
-            "Entries of column rules and transforms that are meant for a former or a future name, and so \
-             [need not match a column](hide-columns.md#a-rule-matches-no-column).",
+            "Entries of exclusions, column rules and transforms that are meant for a former or a future name, and so \
+             [need not match a name](hide-columns.md#a-rule-matches-no-column).",
         ),
         works(
             "migration.strategy",
