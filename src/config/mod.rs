@@ -59,7 +59,7 @@ pub(crate) use secret::Secret;
 pub(crate) use source::change_events::{ChangeEvents, MigrationStrategy, SnapshotMethod};
 pub(crate) use source::column_mismatch::ColumnMismatch;
 pub(crate) use source::destination::DestinationSettings;
-pub(crate) use source::named::{Matching, NamedEntries, NamedEntry};
+pub(crate) use source::named::{Matching, NamedEntries, NamedEntry, with_plain_dots};
 pub(crate) use source::recovery::{AutomaticRecovery, RecoveryOptions};
 pub(crate) use source::replica_identity::ReplicaIdentity;
 pub(crate) use source::signals::{SnapshotRequest, table_expression};

@@ -5,17 +5,20 @@
 //!
 //! The names belong to no LSN. A name that was decided on stays decided, so a replay passes with newer names.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Metadata, Offset, OffsetStore, StoredOffset, codec};
+use super::{Metadata, Offset, OffsetStore, Release, StoredOffset, codec};
 use crate::common::error::Failure;
 
 /// Stands for the OID of a table that was last seen in another database.
 pub(crate) const UNKNOWN_OID: u32 = 0;
+
+/// How many hashes are kept of entries that the file no longer has, for a standby or a rollback with an older file.
+const FORMER_ENTRIES_MAX: usize = 500;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -29,6 +32,9 @@ pub(crate) struct HiddenNames {
     pub(crate) displaced: Vec<TableNames>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) excluded: Vec<ExcludedTable>,
+    /// The hashes of the hiding entries that have matched a name, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) matched: Vec<u32>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -135,6 +141,20 @@ impl HiddenNames {
             || self.tables.values().any(TableNames::hides_anything)
     }
 
+    /// Takes the hashes of all entries of the file that have matched. Returns whether one is new.
+    pub(crate) fn add_matched(&mut self, hashes: &[u32]) -> bool {
+        let known: HashSet<u32> = self.matched.iter().copied().collect();
+        let current: BTreeSet<u32> = hashes.iter().copied().collect();
+        if current.iter().all(|hash| known.contains(hash)) {
+            return false;
+        }
+        self.matched.retain(|hash| !current.contains(hash));
+        let excess = self.matched.len().saturating_sub(FORMER_ENTRIES_MAX);
+        self.matched.drain(..excess);
+        self.matched.extend(current);
+        true
+    }
+
     /// Returns the names in an offset's `text`. OIDs count only if the offset `is_of_this_database`.
     /// Unreadable names count as none, for the operator who replaces them; [`OffsetStore::load`] rejects them.
     pub(super) fn decode(text: Option<&str>, is_of_this_database: bool) -> Self {
@@ -154,11 +174,15 @@ impl HiddenNames {
         names
     }
 
-    /// `None` if nothing is hidden. Of a table that hides no column, only the names that others hide are stored,
-    /// because the next start accepts its other columns anyway.
+    /// `None` if nothing is hidden and no entry has matched. Of a table that hides no column, only the names that
+    /// others hide are stored, because the next start accepts its other columns anyway.
     pub(crate) fn encode(&self) -> Option<Arc<str>> {
         if !self.hides_anything() {
-            return None;
+            if self.matched.is_empty() {
+                return None;
+            }
+            let text = serde_json::json!({ "matched": self.matched });
+            return Some(text.to_string().into());
         }
         let hidden = self.tables.values().flat_map(TableNames::hidden_columns);
         let hidden: HashSet<&String> = hidden.map(|(name, _)| name).collect();
@@ -202,6 +226,15 @@ impl CurrentNames {
 }
 
 impl Offset {
+    /// Whether it has the hashes of the entries that have matched. Debezium and earlier releases store none.
+    pub(crate) fn knows_matched_entries(&self) -> bool {
+        let first = Release {
+            major: 0,
+            minor: 11,
+        };
+        self.metadata.stamp.release >= Some(first)
+    }
+
     /// See [`HiddenNames::decode`].
     pub(crate) fn hidden_names(&self, is_of_this_database: bool) -> HiddenNames {
         HiddenNames::decode(self.metadata.hidden_names.as_deref(), is_of_this_database)
@@ -226,7 +259,10 @@ impl OffsetStore {
         let mut state = self.state.hidden_names.0.lock();
         if change(&mut state.names) {
             state.is_text_current = false;
-            if state.text.is_some() || state.names.hides_anything() {
+            if state.text.is_some()
+                || state.names.hides_anything()
+                || !state.names.matched.is_empty()
+            {
                 self.state.write_requests.add();
             }
         }
@@ -261,7 +297,7 @@ mod tests {
         r#""card":{"is":"unlisted","n":4},"id":{"is":"published","n":1},"#,
         r#""ssn":{"is":"hidden","is_former":true},"zip":{"is":"partial","n":3}},"has_column_list":true,"#,
         r#""row_filter":{"oid":7,"condition":"(id > 1)","identity":"d","was_absent":true}},"s.b":{"oid":8}},"#,
-        r#""excluded":[{"oid":5,"name":["s","x"],"is_partition":true,"is_dropped_by_transform":true}]}"#
+        r#""excluded":[{"oid":5,"name":["s","x"],"is_partition":true,"is_dropped_by_transform":true}],"matched":[3,1]}"#
     );
 
     fn decode(is_of_this_database: bool) -> HiddenNames {
@@ -271,6 +307,18 @@ mod tests {
     #[test]
     fn the_stored_text_is_read_and_written_unchanged() {
         assert_eq!(decode(true).encode().as_deref(), Some(STORED));
+    }
+
+    #[test]
+    fn the_hashes_of_all_present_entries_and_of_the_newest_former_ones_are_stored() {
+        let mut names = HiddenNames::default();
+        let many: Vec<u32> = (0..2_000).collect();
+        assert!(names.add_matched(&many));
+        assert!(!names.add_matched(&[7]));
+        assert_eq!(names.matched, many);
+        assert!(names.add_matched(&[7, 9_000]));
+        let stored = HiddenNames::decode(names.encode().as_deref(), false);
+        assert_eq!(stored.matched, [&many[1_500..], &[7, 9_000]].concat());
     }
 
     #[test]

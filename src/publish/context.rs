@@ -92,7 +92,7 @@ pub(super) struct Learned {
     pub(super) dropped_slot: Option<Failure>,
     /// An attempt has found an offset in the store.
     pub(super) has_loaded_offset: bool,
-    /// An attempt has warned of the entries that match nothing in the catalog.
+    /// An attempt has compared the file's entries with the catalog, so that no reconnect stops at one.
     pub(super) has_looked_up_names: bool,
     /// The newest stored offset.
     pub(super) stored: Option<Lsn>,

@@ -13,6 +13,7 @@ pub(crate) mod check;
 mod commit;
 mod context;
 mod database_reset;
+mod hiding_entries;
 mod incremental;
 mod key_refusals;
 mod new_topic;
@@ -37,6 +38,7 @@ mod timer;
 mod unseen_columns;
 
 pub(crate) use context::SourceMemory;
+pub(crate) use hiding_entries::verify_entries;
 pub(crate) use incremental::load_obstacle;
 pub(crate) use new_topic::new_topic_settings;
 pub(crate) use pipeline::counters::announce_change_events;

@@ -14,7 +14,7 @@ use crate::records::{
 };
 use crate::source::catalog::Table;
 use crate::source::{
-    Catalog, IdentityConflict, RuleNames, SelectedTables, UnqualifiedRules, full_identity_conflict,
+    Catalog, IdentityConflict, RuleNames, SelectedTables, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
 };
 
@@ -42,7 +42,6 @@ impl TableFindings {
             return Ok(findings);
         }
         let selected = SelectedTables::read(catalog, connector).await?;
-        let mut unqualified = UnqualifiedRules::default();
         for table in &selected.tables {
             let senders = selected.senders(table);
             // Partitions have the key of their root, and usually the same rules.
@@ -53,9 +52,7 @@ impl TableFindings {
                 if seen.insert(Vec::from_iter(
                     columns.map(|it| rule_names.rule(rules, &it.name)),
                 )) {
-                    let (relation, mut resolved) = selected.resolve(table, sender)?;
-                    let found = unqualified.find(catalog, connector, &relation, &resolved);
-                    resolved.unqualified_rules = found.await?;
+                    let (relation, resolved) = selected.resolve(table, sender)?;
                     let key =
                         (seen.len() == 1).then(|| incomplete_key(connector, &relation, &resolved));
                     findings.incomplete_keys.extend(key.flatten());

@@ -54,10 +54,7 @@ pub(crate) fn exposed_columns(
 ) -> Vec<ExposedColumn> {
     let ResolvedTable { facts, rules, .. } = resolved;
     let is_hidden = |rule: &ColumnRule| rule.hidden_as.is_some() || rule.truncate.is_some();
-    if !rules.iter().any(is_hidden)
-        && resolved.unqualified_rules.is_empty()
-        && connector.hidden_fields().next().is_none()
-    {
+    if !rules.iter().any(is_hidden) && connector.hidden_fields().next().is_none() {
         return Vec::new();
     }
     let routing = route_table(connector, &relation.schema, &relation.table);
@@ -73,12 +70,7 @@ pub(crate) fn exposed_columns(
             exposure: Exposure::OfTable(table),
         }];
     }
-    let unqualified = resolved.unqualified_rules.iter();
-    let mut exposed = Vec::from_iter(unqualified.map(|rule| ExposedColumn {
-        path: rule.path.clone(),
-        text: rule.text(),
-        exposure: Exposure::InValue,
-    }));
+    let mut exposed = Vec::new();
     // The key of an outbox event is a column of the value, to which the rules apply.
     let options = connector.change_events.as_ref();
     let options = options.filter(|_| matches!(routing, TableRouting::ChangeEvents(_)));

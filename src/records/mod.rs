@@ -72,6 +72,7 @@ pub(crate) use table_router::{
     ChangeColumns, fixed_change_topic, keeps_removed_rows, publishes_changes, raw_topic,
     route_table, routed_topic, router_of, unfiltered_change_topic, unrouted_warning,
 };
+pub(crate) use transform::found_fields;
 pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};

@@ -8,7 +8,6 @@
 use super::catalog::{
     Catalog, Description, Hints, LooseKey, Publication, Table, TableName, text_type,
 };
-use super::named::{UnqualifiedRule, UnqualifiedRules};
 use super::publication::updates::PublishedUpdates;
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream::facts::StreamFacts;
@@ -38,9 +37,7 @@ pub(crate) struct ResolvedTable {
     pub(crate) loose_key: Option<LooseKey>,
     /// The stream has the rows of its partitions under its name.
     pub(crate) is_partitioned: bool,
-    /// The rules that miss one of its columns for lack of the schema. Finding them needs a session.
-    pub(crate) unqualified_rules: Vec<UnqualifiedRule>,
-    /// Whether a NULL payload is known to be the committed one. Finding that out needs a session too.
+    /// Whether a NULL payload is known to be the committed one. Finding that out needs a session.
     pub(crate) published_updates: PublishedUpdates,
 }
 
@@ -132,7 +129,7 @@ impl ResolvedTable {
             Some(_) => Self::described(connector, relation, description, &names),
             None => Self::for_snapshot(connector, relation, description, &names),
         };
-        table.with_session_facts(session, connector, relation).await
+        table.with_session_facts(session, connector).await
     }
 
     /// For the relation of a snapshot, whose `description` and `names` are known.
@@ -144,19 +141,14 @@ impl ResolvedTable {
         names: &RuleNames,
     ) -> Result<Self, Failure> {
         let table = Self::for_snapshot(connector, relation, description, names);
-        table.with_session_facts(session, connector, relation).await
+        table.with_session_facts(session, connector).await
     }
 
     async fn with_session_facts(
         mut self,
         session: &Session,
         connector: &SourceConnector,
-        relation: &Relation,
     ) -> Result<Self, Failure> {
-        let mut rules = UnqualifiedRules::default();
-        self.unqualified_rules = rules
-            .find(Catalog::new(session), connector, relation, &self)
-            .await?;
         let needs_updates = connector.routing.transforms.iter().any(|transform| {
             matches!(&transform.kind, TransformKind::EventRouter(router) if router.doubts_null_payloads())
         });
@@ -183,7 +175,6 @@ impl ResolvedTable {
             is_key_unknown: false,
             loose_key: None,
             is_partitioned: false,
-            unqualified_rules: Vec::new(),
             published_updates: PublishedUpdates::All,
         }
     }

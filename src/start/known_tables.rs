@@ -2,6 +2,7 @@
 
 use super::StartupFacts;
 use crate::common::log::{LogCode, warn};
+use crate::offset::Offset;
 use crate::source::tables::{KnownTables, LastListing};
 
 /// Returns the known tables of the stored offset in `facts`.
@@ -20,11 +21,14 @@ pub(crate) fn listing_in(facts: &StartupFacts) -> LastListing {
         .lineage
         .kept_names()
         .or_else(|| offset.map(|offset| offset.hidden_names(is_of_this_database)));
-    LastListing::new(
+    let mut listing = LastListing::new(
         &known_in(facts),
         names.unwrap_or_default(),
         facts.stored.as_ref(),
-    )
+    );
+    listing.knows_matched_entries =
+        facts.stored.is_none() || offset.is_some_and(Offset::knows_matched_entries);
+    listing
 }
 
 pub(crate) fn decode_tables(text: Option<&str>) -> KnownTables {

@@ -19,6 +19,8 @@ pub(crate) enum Object {
     OutboxColumn,
     /// A field of a change event: a column by its name alone, or a member that the connector adds.
     Field,
+    /// The same in the record's key.
+    KeyField,
 }
 
 /// How a property's value is written.
@@ -44,6 +46,8 @@ pub(in crate::config) struct Naming {
     pub(in crate::config) syntax: Syntax,
     /// It decides what is hidden, so it keeps the names that waiting changes may have.
     pub(in crate::config) keeps_old_names: bool,
+    /// An entry without a match hides nothing.
+    pub(in crate::config) hides: bool,
 }
 
 const fn names(property: &'static str, object: Object, syntax: Syntax) -> Naming {
@@ -52,13 +56,21 @@ const fn names(property: &'static str, object: Object, syntax: Syntax) -> Naming
         object,
         syntax,
         keeps_old_names: false,
+        hides: false,
+    }
+}
+
+const fn publishes(property: &'static str, object: Object) -> Naming {
+    Naming {
+        keeps_old_names: true,
+        ..names(property, object, Syntax::Expressions)
     }
 }
 
 const fn hides(property: &'static str, object: Object) -> Naming {
     Naming {
-        keeps_old_names: true,
-        ..names(property, object, Syntax::Expressions)
+        hides: true,
+        ..publishes(property, object)
     }
 }
 
@@ -68,11 +80,11 @@ static NAMING: &[Naming] = &[
     hides("schema.exclude.list", Object::Schema),
     names("table.include.list", Object::Table, Syntax::Expressions),
     hides("table.exclude.list", Object::Table),
-    hides("column.include.list", Object::Column),
+    publishes("column.include.list", Object::Column),
     hides("column.exclude.list", Object::Column),
     hides("column.mask.with.<n>.chars", Object::Column),
     hides("column.truncate.to.<n>.chars", Object::Column),
-    hides("column.rule.mismatch.accept.list", Object::ColumnOrTable),
+    publishes("column.rule.mismatch.accept.list", Object::ColumnOrTable),
     names("column.propagate.source.type", Object::Column, Syntax::Expressions),
     names("message.key.columns", Object::Column, Syntax::KeyColumns),
     names("replica.identity.autoset.values", Object::Table, Syntax::Identities),

@@ -6,7 +6,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::config::properties::OWN;
 use crate::config::settings::Settings;
 use crate::config::validated::{ColumnRules, Pattern};
-use crate::config::value;
+use crate::config::{value, with_plain_dots};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ColumnMismatch {
@@ -21,7 +21,7 @@ pub(crate) struct ColumnMismatch {
 impl ColumnMismatch {
     pub(crate) const STRATEGY: &str = "column.rule.mismatch.strategy";
     const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
-    const ABSENT_LIST: &str = "column.rule.absent.list";
+    pub(crate) const ABSENT_LIST: &str = "column.rule.absent.list";
 
     /// The start of the error.
     pub(crate) const STOPS: &str = "walpost stops before it publishes a hidden value";
@@ -69,7 +69,7 @@ impl ColumnMismatch {
     /// Whether the `entry` of a rule or a transform is meant for a former or a future name.
     pub(crate) fn may_be_absent(&self, entry: &str) -> bool {
         let mut absent = self.absent.iter();
-        absent.any(|it| without_backslashes(it) == without_backslashes(entry))
+        absent.any(|it| with_plain_dots(it) == with_plain_dots(entry))
     }
 
     /// Returns the clause that says how to accept these `schema.table.column` or `schema.table` names.
@@ -78,11 +78,15 @@ impl ColumnMismatch {
         format!("set {}={list}", Self::ACCEPT_LIST)
     }
 
-    /// Returns the clause that says how to declare that `entry` need not match.
-    pub(crate) fn absent_advice(&self, entry: &str) -> String {
-        let entries = self.absent.iter().map(String::as_str).chain([entry]);
-        let list = Vec::from_iter(entries.map(without_backslashes)).join(",");
-        format!("set {}={list}", Self::ABSENT_LIST)
+    /// Returns the value of the absent list that also has these `entries`.
+    pub(crate) fn absent_list<'e>(&'e self, entries: impl IntoIterator<Item = &'e str>) -> String {
+        Self::list(self.absent.iter().map(String::as_str).chain(entries))
+    }
+
+    /// Returns the value of a list with these `entries`.
+    pub(crate) fn list<'e>(entries: impl Iterator<Item = &'e str>) -> String {
+        let entries: Vec<String> = entries.map(without_backslashes).collect();
+        entries.join(",")
     }
 
     /// Returns the value of a list that has the `present` expressions, and one for each of the `paths`.
@@ -160,7 +164,8 @@ mod tests {
     #[test]
     fn the_advice_declares_an_entry_with_any_syntax_as_absent() {
         let entry = r"s\.t\.a{1,3}";
-        let mismatch = mismatch_after(&ColumnMismatch::default().absent_advice(entry));
+        let list = ColumnMismatch::default().absent_list([entry]);
+        let mismatch = mismatch_after(&format!("set {}={list}", ColumnMismatch::ABSENT_LIST));
         assert!(mismatch.may_be_absent(entry));
         assert!(!mismatch.may_be_absent("s.t.a"));
     }

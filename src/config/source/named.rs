@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::config::properties::naming::{self, Object, Syntax};
 use crate::config::settings::Settings;
 use crate::config::transforms::{Columns, Offered};
-use crate::config::{ChangeEvents, value};
+use crate::config::{ChangeEvents, SourceConnector, value};
 
 /// How an entry is compared with a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,9 +23,51 @@ pub(crate) struct NamedEntry {
     pub(crate) matching: Matching,
     /// Users are told to keep such an entry after a rename.
     pub(crate) may_be_old: bool,
+    /// What it matches stays out of Kafka.
+    pub(crate) hides: bool,
 }
 
 pub(crate) type NamedEntries = Arc<Vec<NamedEntry>>;
+
+/// Spells the escaped dots of an expression as plain ones, since advice changes their spelling.
+pub(crate) fn with_plain_dots(expression: &str) -> String {
+    expression.replace(r"\.", ".").replace("[.]", ".")
+}
+
+impl SourceConnector {
+    /// The entries that keep a schema, a table, a column or a part of one out of Kafka. The transforms of an outbox
+    /// name members of its payloads, which the catalog does not know.
+    pub(crate) fn hiding_entries(&self) -> Vec<NamedEntry> {
+        let mut entries: Vec<NamedEntry> = self
+            .named
+            .iter()
+            .filter(|entry| entry.hides)
+            .cloned()
+            .collect();
+        if self.change_events.is_none() {
+            return entries;
+        }
+        for transform in &self.routing.transforms {
+            let Some(listed) = transform.fields_to_hide() else {
+                continue;
+            };
+            entries.extend(listed.fields.iter().map(|field| NamedEntry {
+                property: listed.property.clone(),
+                text: field.clone(),
+                object: if listed.of_key {
+                    Object::KeyField
+                } else {
+                    Object::Field
+                },
+                matching: Matching::Exact,
+                may_be_old: true,
+                hides: true,
+            }));
+        }
+        entries.retain(|entry| !entry.text.trim().is_empty());
+        entries
+    }
+}
 
 pub(super) fn read(settings: &Settings, change_events: Option<&ChangeEvents>) -> NamedEntries {
     let mut entries = Vec::new();
@@ -41,6 +83,7 @@ pub(super) fn read(settings: &Settings, change_events: Option<&ChangeEvents>) ->
             object: naming.object,
             matching,
             may_be_old: naming.keeps_old_names,
+            hides: naming.hides,
         }));
     }
     if change_events.is_some() && !has_renaming_option(settings) {
@@ -71,6 +114,7 @@ fn fields_of_transforms(settings: &Settings) -> Vec<NamedEntry> {
                         object: Object::Field,
                         matching: Matching::Exact,
                         may_be_old: true,
+                        hides: false,
                     });
                 }
             }

@@ -57,9 +57,7 @@ pub(super) static FOR_CHANGE_EVENTS: &[Offered] = &[
         class: "org.apache.kafka.connect.transforms.MaskField",
         for_key_and_value: true,
         family: &options::MASK_FIELD,
-        columns: Columns::KeepNames {
-            listed_in: &["fields"],
-        },
+        columns: Columns::KeepNames { listed_in: &[] },
         read: |view, findings| Some(TransformKind::Change(mask(view, findings))),
     },
     Offered {

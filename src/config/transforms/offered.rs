@@ -29,7 +29,7 @@ pub(in crate::config) enum Columns {
     /// walpost does not follow the names through this transform.
     Unknown,
     KeepNames {
-        /// The options that list fields, which walpost looks up in the catalog.
+        /// The options that list fields, which walpost looks up in the catalog. Those that hide fields have their own test.
         listed_in: &'static [&'static str],
     },
 }
@@ -175,7 +175,7 @@ static OFFERED: &[Offered] = &[
         for_key_and_value: true,
         family: &options::REPLACE_FIELD,
         columns: Columns::KeepNames {
-            listed_in: &["exclude", "include"],
+            listed_in: &["include"],
         },
         read: |view, findings| {
             let action = FieldAction::ReplaceField {

@@ -115,6 +115,20 @@ pub(crate) struct TimestampConversion {
     pub(crate) key_fields: Vec<String>,
 }
 
+impl TimestampConversion {
+    /// Whether the result lacks a part of the date or of the time of day.
+    pub(crate) fn coarsens(&self) -> bool {
+        match self.target {
+            TimestampTarget::Date | TimestampTarget::Time => true,
+            TimestampTarget::String => self
+                .format
+                .as_ref()
+                .is_some_and(|format| !format.has_day_and_second()),
+            TimestampTarget::Unix | TimestampTarget::Timestamp => false,
+        }
+    }
+}
+
 /// `target.type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimestampTarget {

@@ -17,7 +17,39 @@ pub(crate) struct Transform {
     pub(crate) kind: TransformKind,
 }
 
+/// The fields that a transform masks, removes or coarsens.
+pub(crate) struct FieldsToHide<'t> {
+    /// The property that lists them.
+    pub(crate) property: String,
+    pub(crate) fields: &'t [String],
+    pub(crate) of_key: bool,
+}
+
 impl Transform {
+    pub(crate) fn fields_to_hide(&self) -> Option<FieldsToHide<'_>> {
+        let (option, fields, of_key) = match &self.kind {
+            TransformKind::Change(ChangeTransform::Mask(mask)) => {
+                ("fields", &mask.fields[..], mask.of_key)
+            }
+            TransformKind::Change(ChangeTransform::Timestamp(conversion))
+                if conversion.coarsens() =>
+            {
+                ("field", conversion.field.as_slice(), conversion.of_key)
+            }
+            TransformKind::Fields(FieldTransform {
+                of_key,
+                action: FieldAction::ReplaceField { exclude, .. },
+                ..
+            }) => ("exclude", &exclude[..], *of_key),
+            _ => return None,
+        };
+        Some(FieldsToHide {
+            property: format!("transforms.{}.{option}", self.property_alias()),
+            fields,
+            of_key,
+        })
+    }
+
     /// Each field that it is to mask or to remove from the value, with its property.
     pub(crate) fn hidden_fields(&self) -> impl Iterator<Item = (String, &String)> {
         let (option, fields) = match &self.kind {

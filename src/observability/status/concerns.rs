@@ -54,6 +54,10 @@ pub(crate) enum ConcernKind {
     UnintendedTombstone,
     /// A key's last record may lack a large value that no longer exists.
     VanishedValue,
+    /// An entry that is meant to hide something matches no name. That is common during a rolling upgrade, so peers
+    /// get a kind that they know.
+    #[serde(rename(serialize = "exposed_column"))]
+    UnmatchedEntry,
 }
 
 impl ConcernKind {
@@ -63,6 +67,7 @@ impl ConcernKind {
         matches!(
             self,
             Self::ExposedColumn
+                | Self::UnmatchedEntry
                 | Self::WithheldTable
                 | Self::WithheldSnapshot
                 | Self::GuardedColumn
@@ -75,6 +80,7 @@ impl ConcernKind {
     pub(crate) fn code(self) -> LogCode {
         match self {
             Self::GuardedColumn | Self::GuardedTable => LogCode::ColumnRuleMismatch,
+            Self::UnmatchedEntry => LogCode::NameUnmatched,
             Self::ExposedColumn => LogCode::ColumnExposed,
             Self::UnknownTable => LogCode::TablePartitionUnknown,
             Self::WithheldTable | Self::WithheldSnapshot => LogCode::TableWithheld,
@@ -101,6 +107,10 @@ pub(crate) struct Concern {
 impl Concern {
     pub(super) fn problem(&self) -> Problem {
         let (title, remedy) = match self.kind {
+            ConcernKind::UnmatchedEntry => (
+                "A rule hides nothing, because it matches no name",
+                "Correct the entry, or repeat it in column.rule.absent.list, and restart the connector.",
+            ),
             ConcernKind::ExposedColumn => (
                 "A hidden column's values are being published",
                 "Apply the remedy that the warning names. Records that were published keep the values.",

@@ -6,6 +6,7 @@ pub(crate) mod rehearsal;
 pub(crate) mod repetition;
 
 use super::database_reset::DatabaseReset;
+use super::hiding_entries::verify_entries;
 use super::key_refusals::JudgedTables;
 use super::ownership;
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
@@ -367,6 +368,11 @@ async fn check_objects(
     }
     if let Some(failure) = undecided {
         checks.add(Subject::Records, Outcome::Failed(failure));
+    }
+    match verify_entries(Catalog::new(session), connector, earlier).await {
+        Ok(None) => {}
+        Ok(Some(warning)) => checks.warn(Subject::Records, warning),
+        Err(failure) => checks.add(Subject::Records, Outcome::Failed(failure)),
     }
     check_names(session, connector, checks).await;
     match TableFindings::read(Catalog::new(session), connector).await {

@@ -7,6 +7,7 @@ use crate::common::error::Failure;
 use crate::config::SourceConnector;
 use crate::offset::{OffsetStore, Ownership};
 use crate::postgres::Session;
+use crate::publish::hiding_entries::verify_entries;
 use crate::publish::incremental::{detached_partitions, stored_listing, upgrade_listing};
 use crate::publish::ownership::follow_renames;
 use crate::publish::pipeline::columns::UnusableColumns;
@@ -42,6 +43,7 @@ impl Rehearsal {
         let catalog = Catalog::listed(session, &listing);
         let known = ownership.all();
         let (connector, _) = follow_renames(catalog, &configured, &known, &ownership).await?;
+        verify_entries(catalog, &connector, &stored_listing(&store)).await?;
         let start = GuardedStart {
             configured: &configured,
             connector: &connector,

@@ -173,7 +173,11 @@ pub(in crate::publish) fn upgrade_listing(store: &OffsetStore, ownership: &Owner
 /// Returns the published tables, and what was hidden of them, as of the store's last offset.
 pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
     let names = store.with_hidden_names(HiddenNames::clone);
-    LastListing::new(&load(store), names, store.loaded_position().as_ref())
+    let stored = store.loaded_position();
+    let mut listing = LastListing::new(&load(store), names, stored.as_ref());
+    listing.knows_matched_entries =
+        stored.is_none() || store.loaded().is_some_and(Offset::knows_matched_entries);
+    listing
 }
 
 /// Returns the hash of each table's topic by its OID, as of the store's last offset.

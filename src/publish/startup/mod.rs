@@ -23,6 +23,8 @@ use tokio::time::Instant;
 
 use super::attempt::open_producer;
 use super::context::{Context, Learned};
+use super::hiding_entries::{follow_entries, verify_entries};
+use super::incremental::stored_listing;
 use super::observers::EventObserver;
 use super::pipeline::Pipeline;
 use super::pipeline::guards::{GuardedStart, Guards};
@@ -128,8 +130,8 @@ impl Prepared {
         };
         let listing = CatalogListing::read(&opened.session, &context.connector).await?;
         let catalog = Catalog::listed(&opened.session, &listing);
-        let connector = Arc::new(look_up_names(context, learned, catalog).await?);
         let store = Arc::new(opened.store);
+        let connector = Arc::new(look_up_names(context, learned, catalog, &store).await?);
         let start = GuardedStart {
             configured: &context.connector,
             connector: &connector,
@@ -181,11 +183,13 @@ impl Prepared {
     }
 }
 
-/// Returns the connector with the current names of its tables, and warns of entries that match nothing.
+/// Returns the connector with the current names of its tables, and warns of entries that match nothing. Fails if such
+/// an entry is meant to hide something.
 async fn look_up_names(
     context: &Context,
     learned: &mut Learned,
     catalog: Catalog<'_>,
+    store: &OffsetStore,
 ) -> Result<SourceConnector, Failure> {
     let Context {
         connector,
@@ -197,6 +201,7 @@ async fn look_up_names(
     let following =
         ownership::track_renames(catalog, connector, &known, ownership, telemetry).await?;
     if !learned.has_looked_up_names {
+        verify_entries(catalog, &following, &stored_listing(store)).await?;
         let unmatched = unmatched_entries(catalog, &following, |entry: &NamedEntry| {
             !(entry.may_be_old && learned.has_loaded_offset)
         });
@@ -205,6 +210,7 @@ async fn look_up_names(
         }
         learned.has_looked_up_names = true;
     }
+    follow_entries(catalog, &following, store, telemetry).await?;
     Ok(following)
 }
 

@@ -23,6 +23,7 @@ use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{Session, SessionPermits};
 use crate::publish::catalog_change::CatalogChange;
 use crate::publish::context::Context;
+use crate::publish::hiding_entries::follow_entries;
 use crate::publish::incremental::stored_listing;
 use crate::publish::observers::OutboxLosses;
 use crate::publish::ownership::{report_deselected, track_renames};
@@ -423,6 +424,7 @@ impl PublicationCheck {
         if let Some(review) = Box::pin(review).await? {
             self.guard.follow(session, review).await?;
         }
+        follow_entries(catalog, &connector, &self.store, telemetry).await?;
         self.log
             .report_late(catalog, &connector, &[], ownership, telemetry)
             .await?;

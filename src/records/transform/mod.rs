@@ -27,6 +27,7 @@ pub(super) use lookup::{
     sole_router,
 };
 pub(super) use message::subject;
+pub(crate) use probe::found_fields;
 pub(super) use probe::{hidden_columns, missed_columns};
 use record::ChainRecord;
 pub(super) use record::{Raw, RawContent};

@@ -1,24 +1,24 @@
 //! Compares what a connector's properties name with the catalog, so that a typo is not silent.
 
-mod misspelled;
+mod correction;
+mod hiding;
 mod new_tables;
 #[cfg(test)]
 mod tests;
 mod unmatched;
-mod unqualified;
 
 use super::catalog::Catalog;
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
-pub(crate) use misspelled::{UnmatchedRule, unmatched_rules};
+pub(crate) use hiding::EntryTest;
 use new_tables::{include_list_warning, stops_at_unlisted_tables};
 pub(crate) use unmatched::unmatched_entries;
-pub(crate) use unqualified::{UnqualifiedRule, UnqualifiedRules};
 
 /// Stands for a table or column that does not exist yet. Only a wildcard matches it.
 const NEW_NAME: &str = "q7_new_z";
 
-/// Returns the warnings for all unmatched entries, and the warning for an include list that lacks new tables.
+/// Returns the warnings for the unmatched entries that hide nothing, and the warning for an include list that lacks
+/// new tables.
 pub(crate) async fn name_warnings(
     catalog: Catalog<'_>,
     connector: &SourceConnector,

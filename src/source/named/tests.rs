@@ -1,8 +1,11 @@
+use std::collections::HashSet;
+
+use super::EntryTest;
+use super::hiding::hash;
 use super::new_tables::selects_unlisted_tables;
 use super::unmatched::warnings;
-use super::unqualified::suspects;
 use crate::config::{Renamed, SourceConnector};
-use crate::source::Hiding;
+use crate::offset::HiddenNames;
 use crate::source::catalog::CatalogNames;
 
 const CHANGES: (&str, &str) = ("change.events", "true");
@@ -31,14 +34,14 @@ fn unmatched(connector: &SourceConnector) -> Vec<String> {
 fn an_entry_without_a_match_is_named_with_the_nearest_name() {
     #[rustfmt::skip]
     let cases = [
-        ("schema.include.list", "public,empty,t2", "t2", "t1"),
+        ("schema.include.list", "public,empty,t2", "t2", "no schema"),
         ("schema.exclude.list", "pubilc", "pubilc", "public"),
         ("table.include.list", "public.item,outbox", "outbox", "public.outbox"),
         ("table.include.list", r"empty\..*,public\.itme", r"public\.itme", "public.item"),
         ("table.include.list", "T1.ORDERS,public.orders", "public.orders", "t1.Orders"),
         ("table.include.list", r"public.(item|x),emtpy\..*", r"emtpy\..*", ""),
         ("column.include.list", "public.item.id,db.public.item.ssn", "db.public.item.ssn", "public.item.ssn"),
-        ("column.exclude.list", r".*\.ssn,item.s+n", "item.s+n", "public.item.ssn"),
+        ("column.exclude.list", r".*\.ssn,item.ssn", "item.ssn", "public.item.ssn"),
         ("column.mask.with.3.chars", "public.item.snn", "public.item.snn", "public.item.ssn"),
         ("column.truncate.to.3.chars", "note", "note", "t1.Orders.note"),
         ("column.rule.mismatch.accept.list", "public.iten.ssn", "public.iten.ssn", "public.item.ssn"),
@@ -51,7 +54,7 @@ fn an_entry_without_a_match_is_named_with_the_nearest_name() {
     ];
     for (property, value, entry, nearest) in cases {
         let found = unmatched(&SourceConnector::for_test(&[CHANGES, (property, value)]));
-        let start = format!("\"{entry}\" in {property} matches no ");
+        let start = format!("\"{entry}\" in {property} matches ");
         assert!(
             matches!(&found[..], [text] if text.starts_with(&start) && text.ends_with(nearest)),
             "{value}: {found:?}"
@@ -92,7 +95,7 @@ fn exact_names_keep_their_case_and_outbox_columns_need_a_selected_table() {
     assert_eq!(
         found,
         [
-            "\"ssn\" in outbox.version.column matches no column of a selected table; the nearest name is seq",
+            "\"ssn\" in outbox.version.column matches no column of a selected table",
             "\"t1.orders\" in snapshot.select.statement.overrides matches no table (as schema.table); the \
              nearest name is t1.Orders",
         ]
@@ -114,48 +117,128 @@ fn a_renamed_outbox_still_has_its_former_name() {
     assert_eq!(unmatched(&connector.following(vec![renamed])).len(), 0);
 }
 
+/// The summary, the details and the lines of the test's problem. A transform finds only the field `ssn` of the value.
+fn entry_problem(properties: &[(&str, &str)], stored: &HiddenNames) -> Option<(String, String)> {
+    let all_tables = ("table.include.list", "");
+    let connector = SourceConnector::for_test(&[&[CHANGES, all_tables], properties].concat());
+    let fields = HashSet::from([("transforms.value.fields".to_owned(), "ssn".to_owned())]);
+    let problem = EntryTest::of(&connector, stored, catalog(), &fields).problem?;
+    let lines: Vec<&str> = problem
+        .steps
+        .iter()
+        .map(|step| step.text.as_str())
+        .collect();
+    Some((problem.summary.clone(), lines.join(" ")))
+}
+
 #[test]
-fn a_rule_is_suspect_if_it_hides_more_and_lacks_only_the_start_of_a_name() {
-    let tables = ["s.item_1".to_owned(), "s.item".to_owned()];
-    for (property, entry, hiding, expected) in [
-        (
-            "column.exclude.list",
-            "item.ssn",
-            Hiding::Part,
-            "s.item.ssn",
-        ),
-        (
-            "column.exclude.list",
-            r"^ITEM_\d\.ssn$",
-            Hiding::Nothing,
-            "s.item_1.ssn",
-        ),
-        ("column.exclude.list", "ssn", Hiding::Nothing, "s.item.ssn"),
-        ("column.exclude.list", "item.ssn", Hiding::All, ""),
-        (
-            "column.exclude.list",
-            "tem.ssn,s.old.ssn",
-            Hiding::Nothing,
-            "",
-        ),
-        (
-            "column.mask.with.3.chars",
-            "item.(ssn|x)",
-            Hiding::Nothing,
-            "s.item.ssn",
-        ),
-        (
-            "column.truncate.to.3.chars",
-            "item.ssn",
-            Hiding::Nothing,
-            "s.item.ssn",
-        ),
-        ("column.truncate.to.3.chars", "item.ssn", Hiding::Part, ""),
+fn a_hiding_entry_without_a_match_gets_a_correction_only_if_a_name_is_near() {
+    const COLUMNS: &str = "column.exclude.list";
+    const ABSENT: &str = "column.rule.absent.list";
+    #[rustfmt::skip]
+    let cases = [
+        ("schema.exclude.list", "emtpy", "schema.exclude.list", "empty"),
+        ("table.exclude.list", "item", "table.exclude.list", "public.item"),
+        ("table.exclude.list", r"t1\..*,public\.itme", "table.exclude.list", "t1[.].*,public.item"),
+        ("table.exclude.list", "public.secret", ABSENT, "public.secret"),
+        ("column.mask.with.3.chars", "public.item.snn", "column.mask.with.3.chars", "public.item.ssn"),
+        ("column.truncate.to.3.chars", "note", "column.truncate.to.3.chars", "t1.Orders.note"),
+        (COLUMNS, "public.iten.ssn", COLUMNS, "public.item.ssn"),
+        (COLUMNS, "id", COLUMNS, "public.item.id,public.outbox.id,t1.Orders.id"),
+        (COLUMNS, ".*[.]snn", COLUMNS, ".*[.]ssn"),
+        (COLUMNS, "public.item.(id|snn)", COLUMNS, "public.item.(id|ssn)"),
+        (COLUMNS, "public.(?:iten|outbox).id", COLUMNS, "public.(?:item|outbox).id"),
+        (COLUMNS, "public.item.id|t1.orders.ntoe", COLUMNS, "public.item.id|t1.Orders.note"),
+        (COLUMNS, "public.item.(ssn|tax_id)", ABSENT, "public.item.tax_id"),
+        (COLUMNS, "public.item.ssn,public.item.ssn2", ABSENT, "public.item.ssn2"),
+        (COLUMNS, "public.item.reset_password_token", ABSENT, "public.item.reset_password_token"),
+        (COLUMNS, "public.item.ip", ABSENT, "public.item.ip"),
+        (COLUMNS, r".*\.password", ABSENT, ".*[.]password"),
+    ];
+    let nothing = HiddenNames::default();
+    for (property, value, edited, line) in cases {
+        let (_, lines) = entry_problem(&[(property, value)], &nothing).expect(value);
+        assert_eq!(lines, format!("{edited}={line}"));
+        let mut pasted = vec![(edited, line)];
+        if edited != property {
+            pasted.push((property, value));
+        }
+        assert_eq!(entry_problem(&pasted, &nothing), None, "{value}");
+    }
+    for value in [
+        ".*",
+        "empty[.].*",
+        "public.item.(?!id|x).*",
+        "public.item.(s|n|x)+",
+        "public.item.[s|x]sn",
     ] {
-        let connector = SourceConnector::for_test(&[(property, entry)]);
-        let found = suspects(&connector.routing.columns, &tables, "ssn", hiding);
-        assert_eq!(found.first().map_or("", |it| &it.path), expected, "{entry}");
-        assert!(found.iter().all(|it| it.text().contains(property)));
+        assert_eq!(
+            entry_problem(&[(COLUMNS, value)], &nothing),
+            None,
+            "{value}"
+        );
+    }
+    let (_, lines) =
+        entry_problem(&[(COLUMNS, "public.item.snn,public.item.later")], &nothing).unwrap();
+    assert_eq!(
+        lines,
+        format!("{COLUMNS}=public.item.ssn,public.item.later {ABSENT}=public.item.later")
+    );
+}
+
+#[test]
+fn an_entry_that_has_matched_earlier_passes_in_any_rule_and_spelling() {
+    let earlier = SourceConnector::for_test(&[("column.exclude.list", r"public\.item\.gone")]);
+    let stored = HiddenNames {
+        matched: vec![hash(&earlier.hiding_entries()[0])],
+        ..HiddenNames::default()
+    };
+    assert_eq!(stored.matched, [crc32c::crc32c(b"column:public.item.gone")]);
+    let remembered = r#"{"tables":{"public.item":{"columns":{"gone":{"is":"hidden"},"lost":{"is":"published"}}}}}"#;
+    for stored in [stored, serde_json::from_str(remembered).unwrap()] {
+        for (property, value, passes) in [
+            ("column.mask.with.3.chars", "public[.]item[.]gone", true),
+            ("column.exclude.list", "public.item.(gone|ssn)", true),
+            ("column.exclude.list", "public.item.lost", false),
+            ("table.exclude.list", "public.item.gone", false),
+        ] {
+            let problem = entry_problem(&[(property, value)], &stored);
+            assert_eq!(problem.is_none(), passes, "{value}");
+        }
+    }
+}
+
+#[test]
+fn a_field_must_be_found_by_its_own_transform() {
+    let problem = |alias: &str, options: &str| {
+        let options: Vec<(String, &str)> = options
+            .split(' ')
+            .map(|option| option.split_once('=').unwrap())
+            .map(|(name, value)| (format!("transforms.{alias}.{name}"), value))
+            .collect();
+        let mut properties = vec![("table.include.list", "public.item"), ("transforms", alias)];
+        properties.extend(options.iter().map(|(name, value)| (name.as_str(), *value)));
+        entry_problem(&properties, &HiddenNames::default())
+    };
+    assert_eq!(problem("value", "type=MaskField$Value fields=ssn"), None);
+    let (_, lines) = problem("value", "type=MaskField$Value fields=snn").unwrap();
+    assert_eq!(lines, "transforms.value.fields=ssn");
+    for options in [
+        "type=MaskField$Key fields=ssn",
+        "type=ReplaceField$Key exclude=ssn",
+    ] {
+        let (summary, lines) = problem("key", options).unwrap();
+        assert!(summary.contains("matches no field"), "{summary}");
+        assert_eq!(lines, "");
+    }
+    for (target, coarsens) in [
+        ("Date", true),
+        ("string format=yyyy", true),
+        ("string format=yyyyMMddHHmmss", false),
+        ("unix", false),
+    ] {
+        let options = format!("type=TimestampConverter$Value field=born target.type={target}");
+        assert_eq!(problem("date", &options).is_some(), coarsens, "{target}");
     }
 }
 
@@ -182,32 +265,21 @@ fn an_include_list_must_cover_the_tables_that_a_wildcard_will_select() {
 
 #[test]
 fn a_field_of_a_transform_is_a_column_unless_the_chain_makes_other_names() {
-    let masking = [
+    let keeping = [
         CHANGES,
         ("table.include.list", "public.item"),
-        ("transforms", "row,mask,drop"),
-        (
-            "transforms.row.type",
-            "io.debezium.transforms.ExtractNewRecordState",
-        ),
+        ("transforms", "row,keep"),
+        ("transforms.row.type", "ExtractNewRecordState"),
         ("transforms.row.add.fields", "op"),
-        (
-            "transforms.mask.type",
-            "org.apache.kafka.connect.transforms.MaskField$Value",
-        ),
-        ("transforms.mask.fields", "snn,id"),
-        (
-            "transforms.drop.type",
-            "org.apache.kafka.connect.transforms.ReplaceField$Value",
-        ),
-        ("transforms.drop.exclude", "__op"),
+        ("transforms.keep.type", "ReplaceField$Value"),
+        ("transforms.keep.include", "snn,id,__op"),
     ];
     assert_eq!(
-        unmatched(&SourceConnector::for_test(&masking)),
+        unmatched(&SourceConnector::for_test(&keeping)),
         [
-            "\"snn\" in transforms.mask.fields matches no column of a selected table; the nearest name is ssn"
+            "\"snn\" in transforms.keep.include matches no column of a selected table; the nearest name is ssn"
         ]
     );
-    let renaming = [&masking[..], &[("transforms.drop.renames", "ssn:snn")]].concat();
+    let renaming = [&keeping[..], &[("transforms.keep.renames", "ssn:snn")]].concat();
     assert_eq!(unmatched(&SourceConnector::for_test(&renaming)).len(), 0);
 }

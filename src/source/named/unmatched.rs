@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 
 use super::NEW_NAME;
 use crate::common::error::Failure;
-use crate::config::{Matching, NamedEntry, NamedObject, Pattern, SourceConnector, TableFilter};
+use crate::config::{
+    Matching, NamedEntry, NamedObject, Pattern, SourceConnector, TableFilter, with_plain_dots,
+};
 use crate::source::catalog::{Catalog, CatalogNames};
 
 /// How many entries get the nearest name, whose search may compare an entry with every column.
@@ -27,42 +29,19 @@ pub(crate) async fn unmatched_entries(
     Ok(warnings(&entries, &connector.tables, names))
 }
 
-/// The wanted entries, without those that the file declares to be meant for a former or a future name.
+/// The wanted entries, without those that have a [test of their own](super::EntryTest) or are declared absent.
 pub(super) fn checked_entries(
     connector: &SourceConnector,
     is_wanted: impl Fn(&NamedEntry) -> bool,
 ) -> Vec<&NamedEntry> {
     let mismatch = &connector.routing.columns.mismatch;
-    let entries = connector.named.iter().filter(|it| is_wanted(it));
+    let entries = connector
+        .named
+        .iter()
+        .filter(|it| !it.hides && is_wanted(it));
     entries
         .filter(|it| !mismatch.may_be_absent(&it.text))
         .collect()
-}
-
-pub(super) fn without_match<'e>(
-    mut entries: Vec<&'e NamedEntry>,
-    filter: &TableFilter,
-    catalog: CatalogNames,
-) -> Vec<&'e NamedEntry> {
-    let catalog = with_former_names(filter, catalog);
-    let mut by_object = HashMap::new();
-    entries.retain(|entry| {
-        let candidates = by_object.entry(entry.object);
-        let candidates =
-            candidates.or_insert_with(|| Candidates::new(entry.object, filter, &catalog));
-        !candidates.has_match(entry)
-    });
-    entries
-}
-
-/// The file's rules still apply to a renamed outbox under its former name.
-fn with_former_names(filter: &TableFilter, mut catalog: CatalogNames) -> CatalogNames {
-    for renamed in &filter.renamed {
-        let table = catalog.tables.iter().find(|it| it.0 == renamed.now);
-        let former = table.map(|(_, columns)| (renamed.before.clone(), columns.clone()));
-        catalog.tables.extend(former);
-    }
-    catalog
 }
 
 pub(super) fn warnings(
@@ -70,40 +49,95 @@ pub(super) fn warnings(
     filter: &TableFilter,
     catalog: CatalogNames,
 ) -> Vec<String> {
-    let catalog = with_former_names(filter, catalog);
-    let mut by_object = HashMap::new();
+    let mut names = Matcher::new(filter, catalog);
     let mut warnings = Vec::new();
     for entry in entries {
-        let candidates = by_object
-            .entry(entry.object)
-            .or_insert_with(|| Candidates::new(entry.object, filter, &catalog));
         // A connector for logical messages has no table, and names their members instead.
         let has_no_outbox =
-            entry.object == NamedObject::OutboxColumn && candidates.names.is_empty();
-        if has_no_outbox || candidates.has_match(entry) {
+            entry.object == NamedObject::OutboxColumn && names.candidates(entry).names.is_empty();
+        if has_no_outbox || names.has_match(entry) {
             continue;
         }
+        let mut nearest = Vec::new();
+        if warnings.len() < WITH_NEAREST {
+            nearest = names.nearest(entry);
+        }
+        warnings.push(names.sentence(entry, nearest.first()));
+    }
+    warnings
+}
+
+/// Compares entries with the names of a database.
+pub(super) struct Matcher<'f> {
+    filter: &'f TableFilter,
+    catalog: CatalogNames,
+    by_object: HashMap<NamedObject, Candidates>,
+}
+
+impl<'f> Matcher<'f> {
+    pub(super) fn new(filter: &'f TableFilter, mut catalog: CatalogNames) -> Self {
+        // The file's rules still apply to a renamed outbox under its former name.
+        for renamed in &filter.renamed {
+            let table = catalog.tables.iter().find(|table| table.0 == renamed.now);
+            let former = table.map(|(_, columns)| (renamed.before.clone(), columns.clone()));
+            catalog.tables.extend(former);
+        }
+        Self {
+            filter,
+            catalog,
+            by_object: HashMap::new(),
+        }
+    }
+
+    fn candidates(&mut self, entry: &NamedEntry) -> &Candidates {
+        self.by_object
+            .entry(entry.object)
+            .or_insert_with(|| Candidates::new(entry.object, self.filter, &self.catalog))
+    }
+
+    pub(super) fn has_match(&mut self, entry: &NamedEntry) -> bool {
+        self.candidates(entry).has_match(entry)
+    }
+
+    /// The names that are nearest to an entry without a match. There are none unless a typo explains the difference.
+    pub(super) fn nearest(&mut self, entry: &NamedEntry) -> Vec<String> {
+        let typed = with_plain_dots(&entry.text).replace(['\\', '"', '^', '$'], "");
+        let mut near: Vec<(usize, &String)> = self
+            .candidates(entry)
+            .names
+            .iter()
+            .filter_map(|name| Some((typos(&typed, name)?, name)))
+            .collect();
+        near.sort();
+        near.dedup();
+        near.iter()
+            .take_while(|(typos, _)| *typos == near[0].0)
+            .map(|(_, name)| (*name).clone())
+            .collect()
+    }
+
+    /// Says that `entry` has no match.
+    pub(super) fn sentence(&mut self, entry: &NamedEntry, nearest: Option<&String>) -> String {
         let what = match entry.object {
             NamedObject::Schema => "no schema",
             NamedObject::Table => "no table (as schema.table)",
             NamedObject::Column | NamedObject::ColumnOrTable => {
                 "no column (as schema.table.column)"
             }
-            NamedObject::OutboxColumn | NamedObject::Field => "no column of a selected table",
+            NamedObject::OutboxColumn | NamedObject::Field | NamedObject::KeyField => {
+                "no column of a selected table"
+            }
         };
         let mut text = format!("\"{}\" in {} matches {what}", entry.text, entry.property);
-        if candidates.lacks_backslashes(entry) {
+        if self.candidates(entry).lacks_backslashes(entry) {
             text.push_str(
                 "; the list has regular expressions, so special characters such as $, + and ( need a backslash",
             );
-        } else if warnings.len() < WITH_NEAREST
-            && let Some(name) = candidates.nearest(entry)
-        {
+        } else if let Some(name) = nearest {
             text.push_str(&format!("; the nearest name is {name}"));
         }
-        warnings.push(text);
+        text
     }
-    warnings
 }
 
 /// The names of one kind of object.
@@ -136,7 +170,7 @@ impl Candidates {
                 let future = in_each_schema(&format!("{NEW_NAME}.{NEW_NAME}"));
                 (catalog.column_paths().chain(labels).collect(), future)
             }
-            NamedObject::OutboxColumn | NamedObject::Field => {
+            NamedObject::OutboxColumn | NamedObject::Field | NamedObject::KeyField => {
                 let selected = tables.filter(|((schema, table), _)| filter.takes(schema, table));
                 let columns = selected.flat_map(|(_, columns)| columns.iter().cloned());
                 (columns.collect(), Vec::new())
@@ -164,52 +198,49 @@ impl Candidates {
 
     /// Whether an entry without a match is an expression that spells out an existing name.
     fn lacks_backslashes(&self, entry: &NamedEntry) -> bool {
-        let name = entry.text.replace(r"\.", ".").to_ascii_lowercase();
+        let name = with_plain_dots(&entry.text).to_ascii_lowercase();
         matches!(entry.matching, Matching::Expression) && self.lower_case.contains(&name)
     }
 
     fn has_plain_name(&self, expression: &str) -> bool {
-        let name = expression.replace(r"\.", ".").to_ascii_lowercase();
-        let is_plain = |it: char| it.is_alphanumeric() || "_-.".contains(it);
-        name.chars().all(is_plain) && self.lower_case.contains(&name)
-    }
-
-    /// Prefers a name that differs only in its schema, then one of the same schema or table, and of those the
-    /// one with the fewest edits.
-    fn nearest(&self, entry: &NamedEntry) -> Option<&str> {
-        let typed = entry.text.replace(['\\', '"', '^', '$'], "").to_lowercase();
-        let pattern = Pattern::new(&entry.text).ok();
-        let lacks_start = |name: &str| {
-            let mut ends = name.match_indices('.').map(|(at, _)| &name[at + 1..]);
-            ends.any(|end| pattern.as_ref().is_some_and(|it| it.matches(end)))
-        };
-        let has_other_start = |name: &str| {
-            let name = name.to_lowercase();
-            let rest = after_schema(&typed);
-            !rest.is_empty() && (rest == name || rest == after_schema(&name))
-        };
-        let is_sibling = |name: &str| parent(name).eq_ignore_ascii_case(parent(&typed));
-        let is_same = |name: &str| name.to_lowercase() == typed;
-        let preferences: [&dyn Fn(&str) -> bool; 5] = [
-            &is_same,
-            &lacks_start,
-            &has_other_start,
-            &is_sibling,
-            &|_| true,
-        ];
-        preferences.into_iter().find_map(|is_preferred| {
-            let names = self.names.iter().map(String::as_str);
-            names
-                .filter(|name| is_preferred(name))
-                .min_by_key(|name| strsim::osa_distance(&typed, &name.to_lowercase()))
-        })
+        let name = with_plain_dots(expression).to_ascii_lowercase();
+        is_plain(expression) && self.lower_case.contains(&name)
     }
 }
 
-fn after_schema(name: &str) -> &str {
-    name.split_once('.').map_or("", |(_, rest)| rest)
+/// Whether `expression` only spells out a name.
+pub(super) fn is_plain(expression: &str) -> bool {
+    with_plain_dots(expression)
+        .chars()
+        .all(|character| character.is_alphanumeric() || "_-.".contains(character))
 }
 
-fn parent(name: &str) -> &str {
-    name.rsplit_once('.').map_or("", |(parent, _)| parent)
+/// The number of edits between the parts of two names, if each part is near. It compares from the end, because the
+/// schema may be missing, another one, or a wildcard.
+fn typos(typed: &str, name: &str) -> Option<usize> {
+    let first = name.matches('.').count();
+    let mut total = 0;
+    for (at, (typed, part)) in typed.rsplit('.').zip(name.rsplit('.')).enumerate() {
+        if at > 0 && typed.contains(['*', '+']) {
+            break;
+        }
+        let part = simplified(part);
+        // Short names such as `id` and `ip` are similar by chance.
+        let tolerance = match part.chars().count() {
+            0..3 => 0,
+            3..10 => 1,
+            _ => 2,
+        };
+        let edits = strsim::osa_distance(&simplified(typed), &part);
+        let is_schema = at > 0 && at == first;
+        if edits > tolerance && !is_schema {
+            return None;
+        }
+        total += edits;
+    }
+    Some(total)
+}
+
+fn simplified(name: &str) -> String {
+    name.replace('_', "").to_lowercase()
 }

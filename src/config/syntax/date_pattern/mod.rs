@@ -77,6 +77,14 @@ impl DatePattern {
         Ok(Self { pieces })
     }
 
+    pub(in crate::config) fn has_day_and_second(&self) -> bool {
+        ["dD", "s"].iter().all(|letters| {
+            self.pieces
+                .iter()
+                .any(|piece| matches!(piece, Piece::Field(letter, _) if letters.contains(*letter)))
+        })
+    }
+
     /// The moment so many milliseconds after the epoch.
     pub(crate) fn format(&self, epoch_ms: i64) -> String {
         let mut out = String::new();

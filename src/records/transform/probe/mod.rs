@@ -75,6 +75,18 @@ pub(in crate::records) fn missed_columns(
     missed
 }
 
+/// The fields that a transform is to hide, and that the table's change events have at that transform, each after
+/// its property.
+pub(crate) fn found_fields(
+    connector: &SourceConnector,
+    relation: &Relation,
+    facts: &TableFacts,
+) -> Vec<(String, String)> {
+    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let columns = ProbeColumn::all(connector, relation, facts);
+    Trace::of(connector, probe_record(connector, &topic, &columns)).found_fields
+}
+
 struct ProbeColumn {
     field: Field,
     /// One for each member of a struct, and otherwise one.
@@ -195,6 +207,8 @@ struct Trace<'a> {
     has_failure: bool,
     /// The fields that a transform was to hide and did not find, each after its property.
     absent_fields: Vec<(String, &'a String)>,
+    /// Those that it has found, also in the key.
+    found_fields: Vec<(String, String)>,
 }
 
 impl<'a> Trace<'a> {
@@ -207,6 +221,7 @@ impl<'a> Trace<'a> {
         };
         let mut has_failure = false;
         let mut absent_fields = Vec::new();
+        let mut found_fields = Vec::new();
         let mut is_routed_by_row = false;
         for transform in &connector.routing.transforms {
             is_routed_by_row |= record.topic().contains(MARK);
@@ -225,6 +240,18 @@ impl<'a> Trace<'a> {
             let present = schema.map_or(&[][..], |it| it.fields());
             let is_absent = |name: &str| present.iter().all(|it| *it.name != *name);
             absent_fields.extend(transform.hidden_fields().filter(|(_, it)| is_absent(it)));
+            if let Some((listed, draft)) = transform.fields_to_hide().zip(unchanged.as_ref()) {
+                let part = if listed.of_key {
+                    &draft.key
+                } else {
+                    &draft.value
+                };
+                for field in part.schema.iter().flat_map(|schema| schema.fields()) {
+                    if let Some(name) = listed.fields.iter().find(|name| ***name == *field.name) {
+                        found_fields.push((listed.property.clone(), name.clone()));
+                    }
+                }
+            }
             match apply(
                 connector,
                 &transform.kind,
@@ -248,6 +275,7 @@ impl<'a> Trace<'a> {
             record: record.draft,
             has_failure,
             absent_fields,
+            found_fields,
         }
     }
 

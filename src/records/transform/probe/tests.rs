@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::hidden_columns;
+use super::{found_fields, hidden_columns};
 use crate::postgres::row::Column;
 use crate::records::transform::tests::connector;
 use crate::source::Hiding;
@@ -21,8 +21,7 @@ const COLUMNS: [(&str, &str); 6] = [
     ("area", "circle"),
 ];
 
-/// The names of the hidden columns, in parentheses if a part is shown.
-fn hidden(chain: &[&str]) -> String {
+fn people() -> (Relation, TableFacts) {
     let columns = COLUMNS.map(|(name, _)| Column {
         name: name.to_owned(),
         key: name == "id",
@@ -50,6 +49,12 @@ fn hidden(chain: &[&str]) -> String {
     let facts = TableFacts {
         columns: facts.into(),
     };
+    (relation, facts)
+}
+
+/// The names of the hidden columns, in parentheses if a part is shown.
+fn hidden(chain: &[&str]) -> String {
+    let (relation, facts) = people();
     let found = hidden_columns(&connector(chain), &relation, &facts);
     let names = COLUMNS
         .into_iter()
@@ -78,6 +83,30 @@ fn a_column_that_is_only_moved_or_converted_is_not_hidden() {
         assert_eq!(hidden(&[UNWRAP, transform]), "", "{transform}");
     }
     assert_eq!(hidden(&[MASK, UNWRAP]), "");
+}
+
+#[test]
+fn a_transform_finds_only_the_fields_of_its_part_and_its_place() {
+    let (relation, facts) = people();
+    let coarse = "TimestampConverter$Value field=born target.type=Date";
+    let cases: [(&[&str], &str); 8] = [
+        (&[UNWRAP, MASK], "ssn"),
+        (&[MASK, UNWRAP], ""),
+        (&[UNWRAP, MASK_BY_TOPIC], ""),
+        (&[UNWRAP, "MaskField$Key fields=id,ssn"], "id"),
+        (&[UNWRAP, "ReplaceField$Key exclude=ssn"], ""),
+        (&["ReplaceField$Value exclude=source"], "source"),
+        (
+            &["Flatten$Value", "ReplaceField$Value exclude=before.ssn,ssn"],
+            "before.ssn",
+        ),
+        (&[UNWRAP, coarse], "born"),
+    ];
+    for (chain, expected) in cases {
+        let found = found_fields(&connector(chain), &relation, &facts);
+        let fields: Vec<String> = found.into_iter().map(|(_, field)| field).collect();
+        assert_eq!(fields.join(" "), expected, "{chain:?}");
+    }
 }
 
 #[test]

@@ -5,12 +5,11 @@ use std::collections::{HashMap, HashSet};
 use super::hiding::Hiding;
 use super::seen::{Membership, Output, SeenTable};
 use crate::common::error::Failure;
-use crate::config::{SourceConnector, Transform};
+use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, Treatment};
 use crate::postgres::LockWait;
 use crate::postgres::row::Column;
 use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName, Types};
-use crate::source::named::{UnmatchedRule, unmatched_rules};
 use crate::source::resolved::RuleNames;
 use crate::source::row::Relation;
 use crate::source::{RouteTable, TableRouting, is_change_table};
@@ -23,7 +22,6 @@ pub(crate) struct Restrictions {
     pub(super) excluded: Vec<ExcludedTable>,
     /// The OIDs of all tables in the database, whether or not they are selected.
     pub(in crate::source::tables) existing: HashSet<u32>,
-    pub(super) unmatched: Vec<UnmatchedRule>,
 }
 
 /// A selected table or partition. The publication may lack it.
@@ -42,7 +40,6 @@ pub(super) struct ListedTable {
 pub(in crate::source::tables) struct RestrictionRows {
     /// The types of the columns, if there are transforms to probe.
     types: Option<Types>,
-    unmatched: Vec<UnmatchedRule>,
     /// The OIDs for [`SeenTable::may_be_detached`].
     possibly_detached: HashSet<u32>,
 }
@@ -57,9 +54,7 @@ impl RestrictionRows {
         if connector.change_events.is_some() && !connector.routing.transforms.is_empty() {
             rows.types = Some(catalog.types_of(tables).await?);
         }
-        if connector.routing.columns.mismatch.fails {
-            rows.unmatched = unmatched_rules(catalog, connector).await?;
-        } else if connector.change_events.is_some() {
+        if !connector.routing.columns.mismatch.fails && connector.change_events.is_some() {
             let oids = tables.iter().map(|table| table.oid);
             let detached = catalog.possibly_detached(oids, None).await?;
             rows.possibly_detached = detached.into_iter().collect();
@@ -96,7 +91,6 @@ impl Restrictions {
         let described: HashMap<u32, &Table> = partitions.iter().map(|it| (it.oid, it)).collect();
         let mut restrictions = Self {
             existing: selection.existing.clone(),
-            unmatched: rows.unmatched.clone(),
             ..Self::default()
         };
         for table in tables {
@@ -145,7 +139,6 @@ impl Restrictions {
             }
         }
         if connector.change_events.is_some() {
-            restrictions.add_fields_without_effect(connector);
             for (oid, (name, is_partition)) in &selection.excluded {
                 restrictions.excluded.push(ExcludedTable {
                     oid: *oid,
@@ -156,22 +149,6 @@ impl Restrictions {
             }
         }
         Ok(restrictions)
-    }
-
-    fn add_fields_without_effect(&mut self, connector: &SourceConnector) {
-        let mismatch = &connector.routing.columns.mismatch;
-        let transforms = connector.routing.transforms.iter();
-        let conditional = transforms.filter(|it| it.predicate.is_some() && mismatch.fails);
-        for (property, field) in conditional.flat_map(Transform::hidden_fields) {
-            let is_hidden = |seen: &SeenTable| {
-                let column = seen.column(field);
-                column.is_some_and(|it| it.treatment != Some(Treatment::Published))
-            };
-            if !mismatch.may_be_absent(field) && !self.of_change_events().any(is_hidden) {
-                self.unmatched
-                    .push(UnmatchedRule::without_effect(property, field.clone()));
-            }
-        }
     }
 
     /// Adds the conditions of the row filters. A table that is locked keeps the condition that the offset has, because

@@ -22,7 +22,6 @@ use crate::config::SourceConnector;
 use crate::offset::{HiddenNames, OffsetStore};
 use crate::postgres::Session;
 use crate::source::catalog::Catalog;
-use crate::source::named::UnmatchedRule;
 use crate::source::resolved::ResolvedTable;
 use crate::source::row::Relation;
 use crate::source::{RouteTable, Server, read_coverage};
@@ -132,8 +131,6 @@ struct GuardState {
     reached: Option<Lsn>,
     /// The WAL position after the last listing.
     listed_at: Option<Lsn>,
-    /// As of the last listing.
-    unmatched: Vec<UnmatchedRule>,
     stop: Option<Failure>,
 }
 
@@ -205,7 +202,6 @@ impl NameGuard {
     async fn queue(&self, session: &Session, listed: Restrictions) -> Result<(), Failure> {
         let position = Server::new(session).flushed_position().await?;
         let mut state = self.state.lock();
-        state.unmatched.clone_from(&listed.unmatched);
         state.listed_at = Some(position);
         // The oldest stays, so that a stream that is always behind still passes some.
         state.waiting.truncate(1);
@@ -284,10 +280,9 @@ impl NameGuard {
     /// before which its changes may be unfiltered, if there is one.
     pub(crate) fn admit(&self, mut seen: SeenTable) -> Result<Option<Xid>, Box<LostRestriction>> {
         let connector = &*self.connector;
-        let state = self.state.lock();
         let mut verdict = Ok(None);
         self.store.change_hidden_names(|names| {
-            let judge = Judge::new(connector, names, &state.unmatched);
+            let judge = Judge::new(connector, names);
             let mut cause = None;
             // The catalog says nothing about the filter of a table that has left the publication since.
             if seen.membership.take_if(|it| !it.is_published).is_some() {

@@ -10,13 +10,11 @@ use super::seen::{Output, SeenColumn, SeenTable};
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
-use crate::source::named::UnmatchedRule;
 use crate::source::resolved::RuleNames;
 
 pub(super) struct Judge<'a> {
     connector: &'a SourceConnector,
     names: &'a HiddenNames,
-    unmatched: &'a [UnmatchedRule],
     /// By column name in lower case, the `schema.table` of a table that hides it best, and how.
     hidden: HashMap<String, (Treatment, &'a str)>,
 }
@@ -46,26 +44,13 @@ impl HiddenNames {
         let mut earlier = self.earlier(seen).into_iter();
         earlier.find_map(|it| it.row_filter.as_ref())
     }
-
-    /// Whether `rule` matches a name that a table has or had.
-    pub(super) fn has_match(&self, rule: &UnmatchedRule) -> bool {
-        self.tables.iter().any(|(name, table)| {
-            let mut paths = table.roots.iter().chain([name]);
-            paths.any(|path| table.columns.keys().any(|it| rule.matches(path, it)))
-        })
-    }
 }
 
 impl<'a> Judge<'a> {
-    pub(super) fn new(
-        connector: &'a SourceConnector,
-        names: &'a HiddenNames,
-        unmatched: &'a [UnmatchedRule],
-    ) -> Self {
+    pub(super) fn new(connector: &'a SourceConnector, names: &'a HiddenNames) -> Self {
         let mut judge = Self {
             connector,
             names,
-            unmatched,
             hidden: HashMap::new(),
         };
         for (label, table) in &names.tables {
@@ -82,7 +67,7 @@ impl<'a> Judge<'a> {
         names: &'a HiddenNames,
         listed: &'a Restrictions,
     ) -> Self {
-        let mut judge = Self::new(connector, names, &listed.unmatched);
+        let mut judge = Self::new(connector, names);
         let tables = listed.tables.iter().map(|it| &it.seen);
         for seen in tables.filter(|it| it.output == Output::AnyColumn) {
             for column in &seen.columns {
@@ -108,11 +93,6 @@ impl<'a> Judge<'a> {
         let earlier = self.names.earlier(seen);
         if let Some(excluded) = self.lost_exclusion(seen, earlier.is_empty()) {
             return Some(Cause::Exclusion(excluded.clone()));
-        }
-        if earlier.is_empty()
-            && let Some(cause) = self.misspelling(seen)
-        {
-            return Some(cause);
         }
         if let Some(filter) = self.unaccepted_filter(seen)
             && let Some(membership) = &seen.membership
@@ -154,26 +134,6 @@ impl<'a> Judge<'a> {
         let filter = seen.membership.as_ref()?.row_filter.as_ref()?;
         let is_unproven = earlier.oid != seen.oid && !filter.came_with_name;
         (earlier.was_absent || is_unproven).then_some(filter.since)
-    }
-
-    /// A rule that matches no name, and that seems to be meant for this table.
-    pub(super) fn misspelling(&self, seen: &SeenTable) -> Option<Cause> {
-        let mismatch = &self.connector.routing.columns.mismatch;
-        let shown = Vec::from_iter(seen.shown_columns().map(|(it, _)| it.name.as_str()));
-        let keys = seen.columns.iter().filter(|it| it.is_key);
-        let keys = Vec::from_iter(keys.map(|it| it.name.as_str()));
-        self.unmatched.iter().find_map(|rule| {
-            let nearest = rule.meant_column(&seen.names, &shown, &keys)?;
-            let has_match =
-                |table: &String| seen.columns.iter().any(|it| rule.matches(table, &it.name));
-            let is_decided = mismatch.accepts_column(&seen.names, nearest)
-                || seen.names.iter().any(has_match)
-                || self.names.has_match(rule);
-            (!is_decided).then(|| Cause::Misspelling {
-                rule: rule.clone(),
-                nearest: seen.path(nearest),
-            })
-        })
     }
 
     /// Taking a published name, or being attached to a published table, is a way to publish an excluded table.

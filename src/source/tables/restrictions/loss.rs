@@ -12,7 +12,6 @@ use crate::config::{ColumnMismatch, SourceConnector};
 use crate::offset::{ExcludedTable, HiddenNames, RowFilter, Treatment};
 use crate::postgres::identifier;
 use crate::source::catalog::Table;
-use crate::source::named::UnmatchedRule;
 use crate::source::publication::in_transaction;
 use crate::source::publication::updates::narrowing_step;
 
@@ -25,11 +24,6 @@ const DESCRIBED_COLUMNS: usize = 5;
 #[derive(Debug, Clone)]
 pub(super) enum Cause {
     Columns(Vec<UndecidedColumn>),
-    /// The `nearest` name is a `schema.table.column`.
-    Misspelling {
-        rule: UnmatchedRule,
-        nearest: String,
-    },
     Exclusion(ExcludedTable),
     RowFilter(RowFilter),
     /// The slot has changes from a time without the row filter. They precede this LSN, if that is known.
@@ -223,7 +217,6 @@ fn describe(
             }
             problem
         }
-        Cause::Misspelling { rule, nearest } => rule.problem(connector, nearest).see(COLUMNS_PAGE),
         Cause::Exclusion(excluded) => of_exclusion(connector, seen, excluded),
         Cause::RowFilter(filter) => {
             let mut problem = Diagnostic::new(format!("{label} has lost its row filter"));

@@ -26,6 +26,8 @@ pub(crate) struct LastListing {
     pub(crate) partitions: KnownPartitions,
     pub(super) past: Past,
     pub(super) names: HiddenNames,
+    /// The offset has the hashes of the entries that have matched, or there is no offset.
+    pub(crate) knows_matched_entries: bool,
     pub(super) released: ReleasedNames,
     /// The offset has lost its tables, so any of them may have had any restriction.
     is_lost: bool,
@@ -71,14 +73,13 @@ impl Past {
     }
 
     /// Whether the names that `seen` has now are accepted.
-    fn accepts(&self, seen: &SeenTable, judge: &Judge<'_>) -> bool {
+    fn accepts(&self, seen: &SeenTable) -> bool {
         match self {
             Self::Tables { oids, labels } => {
                 let is_known = seen.names.iter().any(|it| labels.contains(it));
                 oids.contains(&seen.oid) || (is_known && seen.is_published())
             }
-            Self::Unlisted if seen.is_published() => true,
-            Self::Unread | Self::Nothing | Self::Unlisted => judge.misspelling(seen).is_none(),
+            Self::Unread | Self::Nothing | Self::Unlisted => true,
         }
     }
 }
@@ -94,6 +95,7 @@ impl LastListing {
             partitions: KnownPartitions::of(known),
             past: Past::of(known, stored),
             names,
+            knows_matched_entries: false,
             released: known.released.clone(),
             is_lost: known.is_lost(),
             unconfirmed: known.unconfirmed(),
@@ -104,6 +106,7 @@ impl LastListing {
     pub(crate) fn of_first_start() -> Self {
         Self {
             past: Past::Nothing,
+            knows_matched_entries: true,
             ..Self::default()
         }
     }
@@ -114,6 +117,10 @@ impl LastListing {
             past: Past::Unlisted,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn hidden_names(&self) -> &HiddenNames {
+        &self.names
     }
 
     /// Whether the offset has anything that can keep a table from being published.
@@ -159,10 +166,22 @@ impl LastListing {
     ) -> Result<Vec<LostRestriction>, Failure> {
         let now = self.read_present(session, connector, routing).await?;
         let names = self.names_at_start(connector, &now);
-        let former = Vec::from_iter(now.unmatched.iter().filter(|it| names.has_match(it)));
         let mut advised = connector.clone();
-        let excluded = &mut advised.routing.columns.filter.exclude;
-        excluded.retain(|pattern| !former.iter().any(|it| it.is_entry(pattern)));
+        advised.routing.columns.filter.exclude.retain(|pattern| {
+            let is_remembered = names.tables.iter().any(|(label, table)| {
+                let labels = [std::slice::from_ref(label), &table.roots].concat();
+                table
+                    .columns
+                    .keys()
+                    .any(|name| pattern.matches_column(&labels, name))
+            });
+            let is_present = now.tables.iter().any(|ListedTable { seen, .. }| {
+                seen.columns
+                    .iter()
+                    .any(|column| pattern.matches_column(&seen.names, &column.name))
+            });
+            is_present || !is_remembered
+        });
         Ok(now.losses_since(&advised, self, &names))
     }
 
@@ -193,12 +212,12 @@ impl LastListing {
         let checksum = connector.recovery.routing_checksum;
         if names.tables.is_empty() {
             names = self.released.upgrade(connector, listed);
-            let judge = Judge::new(connector, &names, &listed.unmatched);
+            names.matched.clone_from(&self.names.matched);
             let oids: HashSet<u32> = names.tables.values().map(|it| it.oid).collect();
             let mut accepted = names.clone();
             for ListedTable { seen, .. } in listed.with_output() {
                 let is_new = !names.tables.contains_key(seen.label()) && !oids.contains(&seen.oid);
-                if is_new && self.past.accepts(seen, &judge) {
+                if is_new && self.past.accepts(seen) {
                     let table = accepted.tables.entry(seen.label().clone());
                     table.or_default().learn_listed(seen);
                 }
@@ -218,10 +237,7 @@ impl LastListing {
 impl HiddenNames {
     /// Taking a column out of a rule is a decision to publish it, unless that looks like a typing error.
     fn follow_edited_rules(&mut self, connector: &SourceConnector, listed: &Restrictions) {
-        let judge = Judge::new(connector, self, &listed.unmatched);
-        let tables = listed.with_output().map(|it| &it.seen);
-        let tables = Vec::from_iter(tables.filter(|seen| judge.misspelling(seen).is_none()));
-        for seen in tables {
+        for ListedTable { seen, .. } in listed.with_output() {
             let table = self.tables.get_mut(seen.label());
             // A rule also ceases to match if a root is renamed, or a partition is detached.
             let Some(table) = table.filter(|it| it.roots == seen.names[1..]) else {

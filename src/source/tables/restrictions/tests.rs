@@ -9,7 +9,6 @@ use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, HiddenNames, UNKNOWN_OID};
 use crate::postgres::row::Column;
-use crate::source::named::UnmatchedRule;
 use crate::source::row::Relation;
 use crate::source::{RuleNames, TableRouting};
 
@@ -106,17 +105,6 @@ fn list(connector: &SourceConnector, tables: &[Table]) -> Restrictions {
                 seen,
                 ..ListedTable::default()
             });
-        }
-    }
-    let mismatch = &connector.routing.columns.mismatch;
-    for entry in connector.named.iter() {
-        let rule = UnmatchedRule::of(entry);
-        let has_match = listed.tables.iter().any(|ListedTable { seen, .. }| {
-            let mut names = seen.names.iter();
-            names.any(|table| seen.columns.iter().any(|it| rule.matches(table, &it.name)))
-        });
-        if entry.property == EXCLUDED.0 && !has_match && !mismatch.may_be_absent(&entry.text) {
-            listed.unmatched.push(rule);
         }
     }
     listed
@@ -367,35 +355,6 @@ fn an_include_list_needs_no_decisions() {
 }
 
 #[test]
-fn a_misspelled_entry_keeps_its_table_from_being_published() {
-    let first_start = |entry| Stored::default().stop(&[(EXCLUDED.0, entry)], &[ITEM]);
-    for entry in ["s.item.snn", "s.item.social", "s.iten.ssn", "item.ssn"] {
-        let stop = first_start(entry);
-        assert!(
-            stop.contains("matches no column; the nearest name is"),
-            "{entry}: {stop}"
-        );
-    }
-    assert!(first_start("s.item.snn").ends_with("s.item.ssn"));
-    assert!(!first_start("s.item.ip").ends_with("s.item.id"));
-    assert_eq!(first_start("s.future.password"), "");
-    let future = [
-        (EXCLUDED.0, "s.item.pin"),
-        ("column.rule.absent.list", "s.item.pin"),
-    ];
-    assert_eq!(Stored::default().stop(&future, &[ITEM]), "");
-}
-
-#[test]
-fn a_typing_error_in_a_working_rule_is_no_decision() {
-    let stored = Stored::after(&[EXCLUDED], &[ITEM]);
-    assert_eq!(
-        stored.stop(&[(EXCLUDED.0, "s.item.snn")], &[ITEM]),
-        "column s.item.ssn is no longer hidden"
-    );
-}
-
-#[test]
 fn a_table_keeps_its_row_filter_unless_the_file_gives_it_up() {
     let mut stored = Stored::after(&[], &[filtered(ITEM)]);
     let replaced = table(2, "item", "id note ssn");
@@ -414,7 +373,7 @@ fn changes_from_before_a_restored_filter_do_not_count_as_filtered() {
     let mut names = Stored::after(&[], &[filtered(ITEM)]).names();
     let seen = see(&connector, filtered(ITEM));
     let unfiltered_before =
-        |names: &HiddenNames| Judge::new(&connector, names, &[]).unfiltered_before(&seen);
+        |names: &HiddenNames| Judge::new(&connector, names).unfiltered_before(&seen);
     assert_eq!(unfiltered_before(&names), None);
     assert!(names.note_absent_filter(&see(&connector, ITEM)));
     assert_eq!(unfiltered_before(&names), Some(Xid::new(700)));

@@ -33,9 +33,11 @@ use crate::config::{Database, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::publish::check::verify_nothing_is_exposed;
 use crate::publish::ownership::recall_tables;
+use crate::publish::verify_entries;
 use crate::records::route_table;
 use crate::source::{
-    LastListing, PlanRequest, PublicationPlan, ReplicationSlot, Server, SetupLock, SlotState,
+    Catalog, LastListing, PlanRequest, PublicationPlan, ReplicationSlot, Server, SetupLock,
+    SlotState,
 };
 
 const ADD_A_TABLE: &str = "docs/routine-changes.md#add-a-table";
@@ -140,6 +142,11 @@ impl<'a> Preparation<'a> {
         self.verify_plan(&plan, unread_offset, dialogue)
             .await
             .map_err(unchanged)?;
+        if !(connector.waits_for_table && plan.published.is_empty()) {
+            let catalog = Catalog::new(&self.admin.session);
+            let verified = verify_entries(catalog, plan.connector(), &earlier);
+            verified.await.map_err(unchanged)?;
+        }
         let verified = verify_nothing_is_exposed(&self.admin.session, plan.connector(), &earlier);
         Box::pin(verified).await.map_err(unchanged)?;
         let privileges = Privileges::read(&self.admin.session, &self.file.source, &plan.published);
