@@ -4,9 +4,9 @@
 //! those keys, and keeps the places of their changes.
 
 use std::collections::{BTreeSet, HashSet};
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
+use std::sync::LazyLock;
 
-use foldhash::fast::RandomState;
-use sha2::{Digest as _, Sha256};
 use smallvec::SmallVec;
 
 use super::shape::{RowChange, Shape};
@@ -22,7 +22,7 @@ pub(super) struct Merger {
     /// By the number of the layout.
     shapes: Vec<Shape>,
     /// The first half of each key that an update names.
-    updated_keys: HashSet<u64, RandomState>,
+    updated_keys: HashSet<u64, foldhash::fast::RandomState>,
     /// By table, the shape of its last change.
     last_shapes: FastMap<u32, usize>,
     inserted: InsertedRows,
@@ -111,15 +111,15 @@ impl Merger {
                     Some(old) => key(shape, |slot| updated(old[slot], new[slot])),
                     None => old_key,
                 };
-                if let Some(row) = self.inserted.take(old_key) {
+                if let Some(row) = self.inserted.find(old_key) {
                     self.absorb(spool.place(), row, layout, new_key);
                 } else if shape.is_key_unique {
                     // An older row can take the key of one whose delete is not published.
-                    self.inserted.take(new_key);
+                    self.inserted.remove(new_key);
                 }
             }
             Some(RowChange::Delete(old)) => {
-                self.inserted.take(key(shape, |slot| old[slot]));
+                self.inserted.remove(key(shape, |slot| old[slot]));
             }
             None => {}
         }
@@ -158,8 +158,6 @@ impl Merger {
         }
         let key = key(shape, |slot| new[slot]);
         if let Some(row) = self.moved_row(spool, shape, new, key)? {
-            let old_key = self.inserted.rows[row].key;
-            self.inserted.by_key.remove(&(old_key, row));
             self.absorb(spool.place(), row, layout, key);
             return Ok(());
         }
@@ -211,10 +209,14 @@ impl Merger {
         Ok(is_moved.then_some(index))
     }
 
-    /// Makes the change at `place` part of a row that is not in the index.
+    /// Makes the change at `place` part of a row, which then has the `key`.
     fn absorb(&mut self, place: u64, row: usize, layout: usize, key: Digest) {
         self.inserted.rows[row].updates.push(place);
-        self.inserted.index(row, &self.shapes[layout], key);
+        let old_key = self.inserted.rows[row].key;
+        if key != old_key {
+            self.inserted.by_key.remove(&(old_key, row));
+            self.inserted.index(row, &self.shapes[layout], key);
+        }
         self.absorbed.push(place);
     }
 
@@ -234,10 +236,14 @@ impl Merger {
             Ok(index) if !rows[index].updates.is_empty() => self.read_row(spool, index)?,
             _ => return Ok(None),
         };
-        let published = row.before_emptying.unwrap_or(row.cells);
-        let cells = published.as_tuple();
+        let mut published = row.before_emptying.unwrap_or(row.cells);
+        let slots = &row.shape.slots;
+        if !slots.iter().copied().eq(0..row.shape.width) {
+            let cells = published.as_tuple();
+            published = OwnedTuple::from_cells(slots.iter().map(|slot| cells.cell(*slot)));
+        }
         Ok(Some(MergedRow {
-            row: OwnedTuple::from_cells(row.shape.slots.iter().map(|slot| cells.cell(*slot))),
+            row: published,
             changed_at: row.changed_at,
         }))
     }
@@ -283,21 +289,23 @@ impl InsertedRows {
     fn index(&mut self, row: usize, shape: &Shape, key: Digest) {
         // The publication may omit the delete or the TRUNCATE that has freed the key.
         if shape.is_key_unique {
-            self.take(key);
+            self.remove(key);
         }
         self.rows[row].table = shape.table();
         self.rows[row].key = key;
         self.by_key.insert((key, row));
     }
 
-    /// Removes the newest row with this key from the index.
-    fn take(&mut self, key: Digest) -> Option<usize> {
-        let (_, row) = *self
-            .by_key
-            .range((key, 0)..=(key, usize::MAX))
-            .next_back()?;
-        self.by_key.remove(&(key, row));
-        Some(row)
+    /// The newest row with this key.
+    fn find(&self, key: Digest) -> Option<usize> {
+        let (found, row) = *self.by_key.range(..=(key, usize::MAX)).next_back()?;
+        (found == key).then_some(row)
+    }
+
+    fn remove(&mut self, key: Digest) {
+        if let Some(row) = self.find(key) {
+            self.by_key.remove(&(key, row));
+        }
     }
 }
 
@@ -312,18 +320,20 @@ impl UpdatedRow<'_> {
         let shape = self.shape;
         let before = published.as_tuple();
         let after = self.cells.as_tuple();
-        let is_same = |slot: usize| before.cell(slot) == after.cell(slot);
-        let has_same_metadata = shape.metadata.iter().copied().all(is_same);
-        let has_same_payload = shape
-            .layout
-            .payload
+        let has_same_metadata = shape
+            .metadata
             .iter()
-            .all(|position| is_same(shape.slots[*position]));
+            .all(|slot| before.cell(*slot) == after.cell(*slot));
         let is_emptied = shape.lacks_payload(|slot| after.cell(slot))
             && !shape.lacks_payload(|slot| before.cell(slot));
         if has_same_metadata && is_emptied {
             self.before_emptying = Some(published);
-        } else if !has_same_metadata || !has_same_payload {
+        } else if !has_same_metadata
+            || shape
+                .payload
+                .iter()
+                .any(|slot| before.cell(*slot) != after.cell(*slot))
+        {
             self.changed_at = lsn;
         }
     }
@@ -344,21 +354,15 @@ fn metadata<'a>(shape: &Shape, cell: impl Fn(usize) -> Cell<'a>) -> Digest {
     digest(shape.layout.root, &shape.metadata, cell)
 }
 
+/// Two outputs of SipHash. Its key is secret, so an application cannot choose values that collide.
 fn digest<'a>(oid: u32, slots: &[usize], cell: impl Fn(usize) -> Cell<'a>) -> Digest {
-    let mut hasher = Sha256::new();
-    hasher.update(oid.to_be_bytes());
+    static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let mut hasher = SECRET.build_hasher();
+    hasher.write_u32(oid);
     for slot in slots {
-        match cell(*slot) {
-            Cell::Null => hasher.update(b"n"),
-            Cell::Unchanged => hasher.update(b"u"),
-            Cell::Text(text) => {
-                hasher.update(b"t");
-                hasher.update(text.len().to_be_bytes());
-                hasher.update(text);
-            }
-        }
+        cell(*slot).hash(&mut hasher);
     }
-    let bytes: [u8; 32] = hasher.finalize().into();
-    let (words, _) = bytes.as_chunks::<8>();
-    [u64::from_be_bytes(words[0]), u64::from_be_bytes(words[1])]
+    let first = hasher.finish();
+    hasher.write_u8(0);
+    [first, hasher.finish()]
 }

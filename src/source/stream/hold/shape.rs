@@ -30,6 +30,7 @@ pub(super) struct Shape {
     pub(super) has_other_key: bool,
     /// See [`OutboxLayout::metadata`]; in ascending order.
     pub(super) metadata: Vec<usize>,
+    pub(super) payload: Vec<usize>,
 }
 
 /// The rows of a message, by slots. A slot that the table lacks counts as unchanged.
@@ -83,6 +84,7 @@ pub(super) fn shapes(
             is_key_unique: layout.has_key(),
             has_other_key: false,
             metadata: sorted_slots(&slots, &layout.metadata),
+            payload: sorted_slots(&slots, &layout.payload),
             slots,
         });
     }

@@ -15,6 +15,9 @@ use crate::common::log::LogCode;
 /// How many bytes are written or read at once. The source does other work between two chunks.
 const CHUNK: usize = 128 << 10;
 
+/// How many bytes are read for a message outside the chunk, so that a short one takes one system call.
+const SHORT_READ: usize = 2 << 10;
+
 /// Each message follows its LSN, its length and its layout.
 const HEADER: usize = 16;
 const NO_LAYOUT: u32 = u32::MAX;
@@ -41,14 +44,14 @@ pub(super) struct Header {
 }
 
 impl Header {
-    fn decode(bytes: &[u8; HEADER]) -> Self {
-        let fields = u128::from_be_bytes(*bytes);
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let fields = u128::from_be_bytes(*bytes.first_chunk::<HEADER>()?);
         let layout = fields as u32;
-        Self {
+        Some(Self {
             lsn: (fields >> 64) as u64,
             length: (fields >> 32) as u32 as usize,
             layout: (layout != NO_LAYOUT).then_some(layout as usize),
-        }
+        })
     }
 }
 
@@ -109,14 +112,7 @@ impl Spool {
         self.chunk = Vec::new();
         self.chunk_place = place;
         self.next = 0;
-        if self.is_at_end() {
-            return Ok(());
-        }
-        let first = HEADER + self.read_header(place)?.length;
-        let length = (self.length() - place).min(CHUNK.max(first) as u64);
-        let mut chunk = vec![0; length as usize];
-        self.read(place, &mut chunk)?;
-        self.chunk = chunk;
+        self.chunk = self.read_from(place, CHUNK)?;
         Ok(())
     }
 
@@ -163,22 +159,32 @@ impl Spool {
         {
             return Ok((header, Cow::Borrowed(self.bytes(range))));
         }
-        let header = self.read_header(place)?;
-        let mut message = vec![0; header.length];
-        self.read(place + HEADER as u64, &mut message)?;
-        Ok((header, Cow::Owned(message)))
+        let mut bytes = self.read_from(place, SHORT_READ)?;
+        let header = Header::decode(&bytes)
+            .ok_or_else(|| Failure::internal("a held change lies beyond its temporary file"))?;
+        bytes.truncate(HEADER + header.length);
+        bytes.drain(..HEADER);
+        Ok((header, Cow::Owned(bytes)))
     }
 
     fn in_chunk(&self, start: usize) -> Option<(Header, Range<usize>)> {
-        let header = Header::decode(self.chunk.get(start..)?.first_chunk()?);
+        let header = Header::decode(self.chunk.get(start..)?)?;
         let range = start + HEADER..start + HEADER + header.length;
         (range.end <= self.chunk.len()).then_some((header, range))
     }
 
-    fn read_header(&self, place: u64) -> Result<Header, Failure> {
-        let mut bytes = [0; HEADER];
+    /// Reads `length` bytes from `place` on, or more if the first message is longer, or fewer at the end.
+    fn read_from(&self, place: u64, length: usize) -> Result<Vec<u8>, Failure> {
+        let length = (self.length() - place).min(length as u64) as usize;
+        let mut bytes = vec![0; length];
         self.read(place, &mut bytes)?;
-        Ok(Header::decode(&bytes))
+        if let Some(first) = Header::decode(&bytes)
+            && HEADER + first.length > length
+        {
+            bytes.resize(HEADER + first.length, 0);
+            self.read(place + length as u64, &mut bytes[length..])?;
+        }
+        Ok(bytes)
     }
 
     fn read(&self, place: u64, bytes: &mut [u8]) -> Result<(), Failure> {

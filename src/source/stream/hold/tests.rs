@@ -296,7 +296,9 @@ fn without_an_old_row_or_a_known_key_the_event_id_finds_the_row() {
 
 #[test]
 fn a_window_of_many_chunks_pauses_in_each_pass() {
-    let payload = |n: usize| "x".repeat(if n == 7 { 1_500_000 } else { 50_000 + n });
+    fn payload(n: usize) -> String {
+        "x".repeat(if n == 7 { 1_500_000 } else { 50_000 + n })
+    }
     let inserts = (0..30).map(|n| change(&format!("I1 {n} a k {} -", payload(n))));
     let updates = (0..30).rev().map(|n| change(&format!("U1 {n} a j ~ {n}")));
     let sent: Vec<Sent> = inserts.chain(updates).collect();
