@@ -157,7 +157,8 @@ impl MarkQueue {
 
     /// Records that the ids of all rows up to `lsn` have been added.
     pub(crate) fn set_delivered(&self, lsn: Lsn) {
-        self.0.state.lock().delivered = Some(lsn);
+        let delivered = &mut self.0.state.lock().delivered;
+        *delivered = Some(lsn).max(*delivered);
     }
 
     /// Requests a sweep, preferably once the stream has delivered everything up to `after`.

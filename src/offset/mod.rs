@@ -446,6 +446,8 @@ impl OffsetStore {
         partial: Option<Partial>,
     ) -> Result<Stored, Failure> {
         let at = delivered.resume_point();
+        #[cfg(debug_assertions)]
+        crate::common::pause::at("offset_delivered").await;
         let written = self
             .backend
             .write(Some(self.state.encode(at, partial)))

@@ -110,9 +110,16 @@ impl EventObserver {
     }
 
     /// Kafka has acknowledged or committed everything up to `lsn`.
-    pub(in crate::publish) fn on_delivered(&mut self, lsn: Lsn) {
-        if let Some(rows) = &mut self.to_mark {
+    pub(in crate::publish) fn on_delivered(&self, lsn: Lsn) {
+        if let Some(rows) = &self.to_mark {
             rows.on_delivered(lsn);
+        }
+    }
+
+    /// The offset `lsn` is durable.
+    pub(in crate::publish) fn on_stored(&mut self, lsn: Lsn) {
+        if let Some(rows) = &mut self.to_mark {
+            rows.on_stored(lsn);
         }
     }
 }

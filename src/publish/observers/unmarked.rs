@@ -1,5 +1,5 @@
-//! Keeps the ids of enqueued rows until Kafka has acknowledged or committed them, and then passes
-//! them on to be marked as sent.
+//! Keeps the ids of enqueued rows until a stored offset covers them, and then passes them on to be marked
+//! as sent. A restart therefore never marks a row again by its id, which the application may have reused.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -100,7 +100,14 @@ impl UndeliveredRows {
         }
     }
 
-    pub(super) fn on_delivered(&mut self, lsn: Lsn) {
+    /// Without waiting rows, marking need not wait for an idle offset, which is stored late.
+    pub(super) fn on_delivered(&self, lsn: Lsn) {
+        if self.sealed.is_empty() {
+            self.queue.set_delivered(lsn);
+        }
+    }
+
+    pub(super) fn on_stored(&mut self, lsn: Lsn) {
         while let Some((_, rows)) = self.sealed.pop_front_if(|(end, _)| *end <= lsn) {
             self.bytes -= rows.ids.bytes();
             self.queue.add(&rows.ids);

@@ -283,6 +283,9 @@ impl Pipeline {
             }
             stored = poll_fn(|cx| self.committer.poll_stored(&mut self.position, cx)) => {
                 let stored = stored?;
+                if let Some(stored) = &stored {
+                    self.observer.on_stored(stored.resume_point().lsn());
+                }
                 self.report_offset_size();
                 Ok(stored.map(OffsetProgress::Stored))
             }

@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::outbox::{Outbox, counts, insert};
+use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::{Postgres, Relay, Walpost, consumer, postgres, verification, wait};
@@ -109,6 +110,7 @@ fn a_snapshot_has_only_unsent_rows_and_a_clean_stop_leaves_no_delivered_row_unma
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_row_is_marked_only_once_kafka_has_committed_it() {
     let mut outbox = marked()
         .set("transaction.boundary", "interval")
@@ -131,6 +133,18 @@ fn a_row_is_marked_only_once_kafka_has_committed_it() {
     walpost.stop();
     assert_eq!(unsent(&mut outbox), [0; 0]);
     outbox.assert_exactly(1..=3);
+
+    // A restart repeats what follows the stored offset, and would mark a row that was reused meanwhile.
+    let mut outbox = marked();
+    let pauses = Pauses::new();
+    let mut walpost = pauses.start(&outbox.worker, &[&outbox.connector]);
+    walpost.wait_streaming();
+    let unstored = pauses.at("offset_delivered");
+    outbox.insert([1]);
+    outbox.scene.tail("order").at_least(1);
+    wait::throughout("no row is marked", pause, || unsent(&mut outbox) == [1]);
+    unstored.release();
+    wait_unsent(&mut outbox, &[]);
 }
 
 #[test]
