@@ -7,10 +7,10 @@ use std::sync::Arc;
 use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table, UnchangedToast};
 use super::schema::{Kind, Schema};
-use super::{Dropped, context_header, context_headers, names, transform};
+use super::{Dropped, context_header, context_headers, message_topic, names, transform};
 use crate::config::{ChangeTransform, DeleteHandling, SourceConnector, TransformKind};
 use crate::source::row::Relation;
-use crate::source::{ResolvedTable, TableRouter, TableRouting};
+use crate::source::{ResolvedTable, TableRouter, TableRouting, UnroutedTable};
 
 /// The router that takes a table's inserts, or why they are dropped before any.
 pub(crate) fn router_of<'c>(
@@ -70,11 +70,20 @@ pub(crate) fn route_table<'c>(
         Err(Dropped::NotRouted) if connector.change_events.is_some() => {
             TableRouting::ChangeEvents(transform::hidden_columns)
         }
-        Err(Dropped::NotRouted) => {
-            TableRouting::Unrouted(unrouted_warning(connector, schema, table))
-        }
+        Err(Dropped::NotRouted) => TableRouting::Unrouted(UnroutedTable {
+            warning: unrouted_warning(connector, schema, table),
+            is_beside_messages: routes_only_messages(connector),
+        }),
         Err(_) => TableRouting::Filtered,
     }
+}
+
+/// Whether no router is meant for a table. All logical messages have the same topic name, so they need only one.
+fn routes_only_messages(connector: &SourceConnector) -> bool {
+    let topic = Cow::Owned(message_topic(connector));
+    let routers = transform::routers(&connector.routing.transforms).count();
+    connector.decodes_messages()
+        && routers <= usize::from(transform::router_for(connector, topic, Vec::new()).is_ok())
 }
 
 /// The topic of a table's rows with this routing value, unless it depends on more of the row.

@@ -56,8 +56,8 @@ pub(crate) use outbox::rows::{CleanupRun, has_cutoff};
 pub(crate) use ownership::Inventory;
 pub(crate) use preflight::Preflight;
 pub(crate) use preflight::{
-    PlanRequest, PublicationPlan, RouteTable, TableRouter, TableRouting, publication_problems,
-    read_coverage,
+    PlanRequest, PublicationPlan, RouteTable, TableRouter, TableRouting, UnroutedTable,
+    publication_problems, read_coverage,
 };
 pub(crate) use publication::PublicationReport;
 pub(crate) use publication::coverage::Coverage;

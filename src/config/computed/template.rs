@@ -113,6 +113,14 @@ impl ComputedColumn {
         })
     }
 
+    /// The reference that is the whole template, and so can make the column NULL.
+    pub(crate) fn sole_reference(&self) -> Option<&Reference> {
+        match self.segments.as_slice() {
+            [Segment::Reference(reference)] => Some(reference),
+            _ => None,
+        }
+    }
+
     /// The column of each reference.
     pub(crate) fn stored_columns(&self) -> impl Iterator<Item = &str> {
         self.references().map(|reference| reference.column.as_str())

@@ -207,6 +207,13 @@ pub(crate) struct Routing {
     pub(crate) record_time: RecordTime,
 }
 
+impl Routing {
+    /// Whether `skipped.operations` lets an outbox row pass as it was inserted, without its transaction's updates.
+    pub(crate) fn skips_merging(&self) -> bool {
+        self.insert_events && self.transaction_buffer.is_none()
+    }
+}
+
 /// The replication slot.
 #[derive(Debug, Clone)]
 pub(crate) struct Slot {

@@ -277,12 +277,9 @@ impl Router {
 
     /// Whether the payload is computed from one JSON member, and so is NULL for an event without that member.
     pub(crate) fn has_member_as_payload(&self) -> bool {
-        self.computed_column(&self.payload).is_some_and(|payload| {
-            payload.segments.len() == 1
-                && payload
-                    .references()
-                    .any(|reference| !reference.members.is_empty())
-        })
+        self.computed_column(&self.payload)
+            .and_then(ComputedColumn::sole_reference)
+            .is_some_and(|reference| !reference.members.is_empty())
     }
 
     /// Whether `column` is the key, payload, routing or headers column, or has a placement.

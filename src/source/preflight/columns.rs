@@ -7,11 +7,8 @@ use tokio_postgres::types::{Kind, Type};
 use super::{Check, Severity};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::log::LogCode;
-use crate::config::{
-    NameAdjustment, Place, Router, SourceConnector, TransformKind, closest_spelling,
-};
+use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
 use crate::source::catalog::{Column, Table, TableName};
-use crate::source::publication::may_be_empty;
 use crate::source::tables::ProbeChain;
 
 const HEADERS: &str = "table.field.event.headers";
@@ -25,8 +22,14 @@ pub(crate) enum TableRouting<'c> {
     Filtered,
     /// No router takes them, so they are change events; holds the way to find what those hide.
     ChangeEvents(ProbeChain),
-    /// No router takes them; holds the warning for the operator.
-    Unrouted(String),
+    Unrouted(UnroutedTable),
+}
+
+/// A table that no router takes.
+pub(crate) struct UnroutedTable {
+    pub(crate) warning: String,
+    /// The connector routes only logical messages. It may select tables by default, or for its heartbeats.
+    pub(crate) is_beside_messages: bool,
 }
 
 /// A router of the chain.
@@ -57,26 +60,33 @@ impl TableRouter<'_> {
 }
 
 impl<'a> Check<'a> {
-    /// The routers that take the table's rows; its partitions may have different ones.
-    pub(super) fn routers(&mut self, table: &Table, via_root: bool) -> Vec<TableRouter<'a>> {
+    /// The routing of each name under which the table's rows arrive.
+    pub(super) fn routings(&self, table: &Table, via_root: bool) -> Vec<TableRouting<'a>> {
         let connector = self.connector;
         let mut names = vec![table.configured_name(&connector.tables)];
         if table.leaves().next().is_some() && !via_root {
             names = table.leaves().map(|leaf| leaf.name.clone()).collect();
             names.retain(|(schema, leaf)| connector.tables.takes_leaf(schema, leaf));
         }
+        names
+            .iter()
+            .map(|(schema, name)| (self.routing)(connector, schema, name))
+            .collect()
+    }
+
+    /// The routers that take the table's rows; its partitions may have different ones.
+    pub(super) fn routers(&mut self, table: &Table, via_root: bool) -> Vec<TableRouter<'a>> {
         let mut routers: Vec<TableRouter<'a>> = Vec::new();
         let mut has_change_events = false;
-        for (schema, name) in &names {
-            match (self.routing)(connector, schema, name) {
+        for routing in self.routings(table, via_root) {
+            match routing {
                 TableRouting::Routed(router) => {
                     if routers.iter().all(|known| known.alias != router.alias) {
                         routers.push(router);
                     }
                 }
-                TableRouting::Unrouted(warning) if table.listed_parent.is_none() => {
-                    self.unrouted.push((table.oid, warning.clone()));
-                    self.warnings.push(Diagnostic::from(warning));
+                TableRouting::Unrouted(unrouted) if table.listed_parent.is_none() => {
+                    self.warnings.push(Diagnostic::from(unrouted.warning));
                 }
                 TableRouting::ChangeEvents(_) => has_change_events = true,
                 TableRouting::Unrouted(_) | TableRouting::Filtered => {}
@@ -87,26 +97,30 @@ impl<'a> Check<'a> {
         }
         for router in &routers {
             self.large_object(table, router);
-            self.outboxes.push((table.oid, router.options));
         }
         routers
     }
 
     /// A connector whose routers take none of its tables would drop every event, and confirm it to the slot.
-    pub(super) fn require_routed_table(&mut self, tables: &[Table]) {
-        if !self.routed.is_empty() {
-            return;
+    pub(super) fn require_routed_table(&mut self, tables: &[Table], via_root: bool) {
+        let mut warning = None;
+        for routing in tables
+            .iter()
+            .flat_map(|table| self.routings(table, via_root))
+        {
+            match routing {
+                TableRouting::Filtered => {}
+                TableRouting::Unrouted(table) if !table.is_beside_messages => {
+                    warning.get_or_insert(table.warning);
+                }
+                _ => return,
+            }
         }
-        let dropped = self.unrouted.iter().find(|(oid, _)| {
-            tables
-                .iter()
-                .any(|table| table.oid == *oid && expects_events(self.connector, table))
-        });
-        let Some((_, warning)) = dropped else {
+        let Some(warning) = warning else {
             return;
         };
         let problem = Diagnostic::new("no router takes any of the connector's tables, so every row would be dropped")
-            .caused_by(Diagnostic::new(warning.clone()))
+            .caused_by(Diagnostic::new(warning))
             .detail(
                 "A predicate's pattern must match that whole topic name, which begins with topic.prefix. \
                  Correct one of the two, and start the connector again.",
@@ -211,18 +225,6 @@ impl<'a> Check<'a> {
         (!filter.takes(&format!("{schema}.{table}.{}", column.name)))
             .then(|| "column.include.list or column.exclude.list leaves it out".into())
     }
-}
-
-/// Whether the rows of a selected table are meant to be events. A connector of only logical messages may select
-/// tables too: all of them by default, or one for its heartbeats.
-fn expects_events(connector: &SourceConnector, table: &Table) -> bool {
-    let has_messages = connector.decodes_messages();
-    let has_payload = connector.routing.transforms.iter().any(|transform| {
-        matches!(&transform.kind, TransformKind::EventRouter(router)
-            if table.column(&router.payload).is_some()
-                || (!has_messages && router.computed_column(&router.payload).is_some()))
-    });
-    has_payload && !(has_messages && may_be_empty(connector))
 }
 
 /// What a property needs of its column's type.

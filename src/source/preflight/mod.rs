@@ -31,9 +31,9 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::losses::{OF_DROPPED_SLOT, OF_NO_SNAPSHOT};
-use crate::config::{NamedEntry, Router, SnapshotMode, SourceConnector};
+use crate::config::{NamedEntry, SnapshotMode, SourceConnector};
 use crate::postgres::{ServerIdentity, Session, number};
-pub(crate) use columns::{RouteTable, TableRouter, TableRouting};
+pub(crate) use columns::{RouteTable, TableRouter, TableRouting, UnroutedTable};
 pub(super) use lists::lists_as_read;
 pub(crate) use preparation::{PlanRequest, PublicationPlan};
 
@@ -243,10 +243,6 @@ struct Check<'a> {
     isolated: Vec<Diagnostic>,
     /// Tables whose rows become events.
     routed: Vec<u32>,
-    /// Those of them that a router takes, once for each router.
-    outboxes: Vec<(u32, &'a Router)>,
-    /// The tables that no router's predicate matches, each with its warning.
-    unrouted: Vec<(u32, String)>,
     /// See [`Coverage::unpublished`]. Each OID has its label.
     unpublished: Vec<(u32, String)>,
     changes: Vec<PublicationChange>,
@@ -311,8 +307,6 @@ impl<'a> Check<'a> {
             table_problems: Vec::new(),
             isolated: Vec::new(),
             routed: Vec::new(),
-            outboxes: Vec::new(),
-            unrouted: Vec::new(),
             unpublished: Vec::new(),
             changes: Vec::new(),
             withheld: BTreeSet::new(),
@@ -419,8 +413,10 @@ impl<'a> Check<'a> {
         let tables = members(self.connector, publication.as_ref(), tables);
         self.publication(publication.clone(), &tables).await?;
         if self.is_before_changes {
-            self.require_routed_table(&tables);
-            let warning = updates::missing_updates(self, publication.as_ref(), &tables);
+            let publication = publication.as_ref();
+            let via_root = publication.map_or(settings.via_partition_root, |state| state.via_root);
+            self.require_routed_table(&tables, via_root);
+            let warning = updates::missing_updates(self, publication, &tables, via_root);
             let warning = Box::pin(warning).await?;
             self.advice.extend(warning);
         }

@@ -1,8 +1,8 @@
-//! The warning about an outbox whose publication has no updates, with the step that adds them where that is safe.
+//! The warning about an outbox whose updates are not published or are skipped, with the step that adds them where that is safe.
 
 use std::collections::BTreeSet;
 
-use super::Check;
+use super::{Check, TableRouting};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::config::Router;
@@ -11,29 +11,57 @@ use crate::source::ReplicationSlot;
 use crate::source::catalog::{Publication, Table};
 use crate::source::publication::updates::is_created_with_updates;
 
-/// `publication` is `None` if a start would create it. Call this once the check has found the tables' routers.
+/// `publication` is `None` if a start would create it. Call this once the check has found the routed tables.
 pub(super) async fn missing_updates(
     check: &Check<'_>,
     publication: Option<&Publication>,
     tables: &[Table],
+    via_root: bool,
 ) -> Result<Option<Diagnostic>, Failure> {
+    let connector = check.connector;
+    let is_skipped = connector.routing.skips_merging();
     let lacks_updates = match publication {
         Some(publication) => publication.inserts && !publication.updates,
-        None => !is_created_with_updates(check.connector, tables),
+        None => !is_created_with_updates(connector, tables),
     };
-    if !lacks_updates || check.outboxes.is_empty() {
+    if !lacks_updates && !is_skipped {
         return Ok(None);
     }
+    let mut has_outbox = false;
+    let mut tombstone_steps = Vec::new();
+    for table in tables
+        .iter()
+        .filter(|table| check.routed.contains(&table.oid))
+    {
+        for routing in check.routings(table, via_root) {
+            let TableRouting::Routed(router) = routing else {
+                continue;
+            };
+            has_outbox = true;
+            let step = router.options.tombstone_step();
+            if may_be_poison(table, router.options) && !tombstone_steps.contains(&step) {
+                tombstone_steps.push(step);
+            }
+        }
+    }
+    // Whoever skips updates has asked for the row as it was inserted, but not for poison events.
+    if !has_outbox || (is_skipped && tombstone_steps.is_empty()) {
+        return Ok(None);
+    }
+    let cause = if is_skipped {
+        "skipped.operations has u".to_owned()
+    } else {
+        format!(
+            "publication \"{}\" has no updates",
+            connector.publication.name
+        )
+    };
     let mut warning = Diagnostic::new(format!(
-        "publication \"{}\" has no updates, so an update in the transaction that inserts an event is not published",
-        check.connector.publication.name
+        "{cause}, so an update in the transaction that inserts an event is not published"
     ))
     .detail("The event is published as it was inserted, which matters if an ORM sets its payload afterwards.")
     .see("docs/outbox-reference.md#updates-in-the-publication");
-    // If `skipped.operations` drops the updates, adding them would only turn poison events into tombstones.
-    if let Some(publication) = publication
-        && check.connector.routing.transaction_buffer.is_some()
-    {
+    if !is_skipped && let Some(publication) = publication {
         warning = match obstacle(check, publication).await? {
             Some(obstacle) => warning.detail(format!(
                 "Do not add updates: Postgres could then reject the application's updates, because {obstacle}."
@@ -41,29 +69,21 @@ pub(super) async fn missing_updates(
             None => warning.step(widening_step(check, publication).await?),
         };
     }
-    let mut tombstone_steps = Vec::new();
-    for (oid, router) in &check.outboxes {
-        let has_null = tables
-            .iter()
-            .any(|table| table.oid == *oid && may_have_null_payload(table, router));
-        let step = router.tombstone_step();
-        if has_null && router.doubts_null_payloads() && !tombstone_steps.contains(&step) {
-            tombstone_steps.push(step);
-        }
-    }
     if !tombstone_steps.is_empty() {
         warning = warning.detail("Without updates, an event with a NULL payload is poison.");
     }
     Ok(Some(warning.steps(tombstone_steps)))
 }
 
-fn may_have_null_payload(table: &Table, router: &Router) -> bool {
-    match router.computed_column(&router.payload) {
-        Some(payload) => payload.segments.len() == 1 && payload.references().next().is_some(),
+/// Whether the payload can be NULL, and would then be in doubt.
+fn may_be_poison(table: &Table, router: &Router) -> bool {
+    let is_nullable = match router.computed_column(&router.payload) {
+        Some(payload) => payload.sole_reference().is_some(),
         None => table
             .column(&router.payload)
             .is_none_or(|column| !column.not_null),
-    }
+    };
+    is_nullable && router.doubts_null_payloads()
 }
 
 /// Why updates are not safe. The tables of other readers count too, and so do those that a start would add.

@@ -106,13 +106,20 @@ fn a_table_that_no_predicate_matches_is_reported_once_and_counted() {
         2,
         &["no router takes any of the connector's tables", UNROUTED],
     );
-    // A table for heartbeats may exist before the migration that creates the outbox.
-    let without_outbox = connector
+    let misspelled = mismatched.router("table.field.event.payload", "paylod");
+    run_files(&["check"], &scene.worker(), &[&misspelled]).expect(2);
+    // A connector of only logical messages may select tables, whatever their columns are.
+    let of_messages = connector
         .clone()
-        .set("table.include.list", "public.(other|later)");
-    run_files(&["check"], &scene.worker(), &[&without_outbox])
+        .set("transforms", "decode,rename,outbox")
+        .set(
+            "transforms.decode.type",
+            "DecodeLogicalDecodingMessageContent",
+        )
+        .set("transforms.rename.regex", r".*\.message");
+    run_files(&["check"], &scene.worker(), &[&of_messages])
         .expect(0)
-        .warns(&[&format!("{UNROUTED} public.other")]);
+        .warns(&[&format!("{UNROUTED} public.outbox")]);
 
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing(UNROUTED);
     walpost.wait_streaming();
