@@ -31,7 +31,7 @@ pub(super) struct BoundTable {
     pub(super) plain: Option<Plain>,
     /// `None` unless `change.events` is true.
     pub(super) changes: Option<ChangeTable>,
-    published_updates: PublishedUpdates,
+    published_updates: Option<PublishedUpdates>,
 }
 
 /// The values of a row's key and routing columns, stored or computed, before any converter.
@@ -94,11 +94,15 @@ impl BoundTable {
     }
 
     /// What a NULL payload proves in a row of the transaction `commit`.
-    pub(super) fn null_payload(&self, commit: Option<CommitInfo>) -> NullPayload {
-        if self.published_updates.include(commit) {
-            NullPayload::Committed
-        } else {
-            NullPayload::MayBeUpdated
+    pub(super) fn null_payload(
+        &self,
+        connector: &SourceConnector,
+        commit: Option<CommitInfo>,
+    ) -> NullPayload {
+        match self.published_updates {
+            Some(_) if connector.routing.skips_merging() => NullPayload::UpdatesSkipped,
+            Some(updates) if updates.are_sent(commit) != Some(true) => NullPayload::MayBeUpdated,
+            _ => NullPayload::Committed,
         }
     }
 
@@ -168,6 +172,7 @@ impl BoundTable {
         chain: &mut ChainState,
         context: impl Iterator<Item = DraftHeader<'a>>,
         time_ms: i64,
+        null_payload: NullPayload,
     ) -> Result<Routed<'a>, RowProblem> {
         let AdmittedRow { row, key_changed } = admitted;
         // An earlier pass has noted the same.
@@ -191,6 +196,7 @@ impl BoundTable {
             content: RawContent::Row(&self.table, row, &self.roles),
             time_ms,
             envelope: None,
+            null_payload,
         };
         transform::run(connector, chain, raw)
     }

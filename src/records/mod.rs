@@ -446,9 +446,9 @@ impl RecordBuilder {
                 .map(|record| Conversion::Record(record, None))
                 .map_err(poison);
         }
-        chain.null_payload = match chain.forced_form {
+        let null_payload = match chain.forced_form {
             Some(_) => NullPayload::Unchecked,
-            None => bound.null_payload(change.commit),
+            None => bound.null_payload(connector, change.commit),
         };
         let output = Output {
             connector,
@@ -464,7 +464,7 @@ impl RecordBuilder {
             let context = context_headers
                 .iter()
                 .map(|(name, value)| context_header(name, value, context_schema));
-            let routed = bound.run(&admitted, connector, chain, context, time_ms);
+            let routed = bound.run(&admitted, connector, chain, context, time_ms, null_payload);
             is_routed |= routed.is_ok();
             routed
         });
@@ -531,6 +531,7 @@ impl RecordBuilder {
             },
             time_ms,
             envelope: envelope.as_ref(),
+            null_payload: NullPayload::Unchecked,
         };
         let poison = |problem: RowProblem| Poison {
             cause: problem.cause,

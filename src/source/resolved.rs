@@ -13,7 +13,7 @@ use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream::facts::StreamFacts;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::config::{ColumnRules, Pattern, SourceConnector, TableFilter, TransformKind};
+use crate::config::{ColumnRules, Pattern, SourceConnector, TableFilter};
 use crate::offset::{Own, Ownership};
 use crate::postgres::Session;
 use crate::postgres::row::Column;
@@ -37,8 +37,8 @@ pub(crate) struct ResolvedTable {
     pub(crate) loose_key: Option<LooseKey>,
     /// The stream has the rows of its partitions under its name.
     pub(crate) is_partitioned: bool,
-    /// Whether a NULL payload is known to be the committed one. Finding that out needs a session.
-    pub(crate) published_updates: PublishedUpdates,
+    /// `None` if a NULL payload counts as the committed one. Reading this needs a session.
+    pub(crate) published_updates: Option<PublishedUpdates>,
 }
 
 /// A generated column that the relation lacks.
@@ -129,7 +129,7 @@ impl ResolvedTable {
             Some(_) => Self::described(connector, relation, description, &names),
             None => Self::for_snapshot(connector, relation, description, &names),
         };
-        table.with_session_facts(session, connector).await
+        table.with_session_facts(session, connector, stream).await
     }
 
     /// For the relation of a snapshot, whose `description` and `names` are known.
@@ -141,20 +141,18 @@ impl ResolvedTable {
         names: &RuleNames,
     ) -> Result<Self, Failure> {
         let table = Self::for_snapshot(connector, relation, description, names);
-        table.with_session_facts(session, connector).await
+        table.with_session_facts(session, connector, None).await
     }
 
     async fn with_session_facts(
         mut self,
         session: &Session,
         connector: &SourceConnector,
+        stream: Option<&StreamFacts>,
     ) -> Result<Self, Failure> {
-        let needs_updates = connector.routing.transforms.iter().any(|transform| {
-            matches!(&transform.kind, TransformKind::EventRouter(router) if router.doubts_null_payloads())
-        });
-        if needs_updates {
-            let reading = PublishedUpdates::read(Catalog::new(session), connector);
-            self.published_updates = Box::pin(reading).await?;
+        if connector.doubts_null_payloads() {
+            let reading = PublishedUpdates::read(Catalog::new(session), connector, stream);
+            self.published_updates = Some(Box::pin(reading).await?);
         }
         Ok(self)
     }
@@ -175,7 +173,7 @@ impl ResolvedTable {
             is_key_unknown: false,
             loose_key: None,
             is_partitioned: false,
-            published_updates: PublishedUpdates::All,
+            published_updates: None,
         }
     }
 

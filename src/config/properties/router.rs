@@ -145,8 +145,8 @@ pub(in crate::config) static ROUTER: Family = Family {
             Kind::Flag,
             "false",
             "Publish a tombstone when the payload is NULL or empty. Without it, a NULL payload is \
-             [poison](outbox-reference.md#a-null-payload) if its computed member is absent, or if the \
-             publication has no updates.",
+             [poison](outbox-reference.md#a-null-payload) if its computed member is absent, or if \
+             updates are skipped or not published.",
         ),
         works(
             "replace.null.with.default",

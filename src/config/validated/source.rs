@@ -164,6 +164,13 @@ impl SourceConnector {
         self.change_events.is_some() || self.decodes_messages()
     }
 
+    /// Whether some router [doubts NULL payloads](super::Router::doubts_null_payloads).
+    pub(crate) fn doubts_null_payloads(&self) -> bool {
+        self.routing.transforms.iter().any(|transform| {
+            matches!(&transform.kind, TransformKind::EventRouter(router) if router.doubts_null_payloads())
+        })
+    }
+
     /// Whether some transform turns logical messages into outbox events.
     pub(crate) fn decodes_messages(&self) -> bool {
         self.routing

@@ -20,7 +20,8 @@ use crate::publish::stream::slot_reader::SlotReader;
 use crate::publish::tasks::AttemptTasks;
 use crate::records::route_table;
 use crate::source::{
-    Foreign, ProtocolSwitch, Replication, ReplicationSlot, SlotState, Source, StartOptions,
+    Catalog, Foreign, ProtocolSwitch, PublishedUpdates, Replication, ReplicationSlot, SlotState,
+    Source, StartOptions, StreamFacts,
 };
 use crate::verify::outbox::requirements::background_interval;
 use crate::verify::outbox::{begin_with_stream, last_routing_change, note_routing};
@@ -120,6 +121,17 @@ async fn replicate(
     options: StartOptions,
     slot_confirmed: Lsn,
 ) -> Result<Source, Failure> {
+    // The publication's options are then certain for the first transaction that this stream waits for.
+    let facts = StreamFacts::default();
+    if context.connector.doubts_null_payloads() {
+        let catalog = Catalog::new(&ready.session);
+        Box::pin(PublishedUpdates::read(
+            catalog,
+            &context.connector,
+            Some(&facts),
+        ))
+        .await?;
+    }
     let mut source = if learned.streaming.is_usable(ready.facts.server.version) {
         let switch = ProtocolSwitch {
             streaming: learned.streaming.clone(),
@@ -135,6 +147,7 @@ async fn replicate(
         replication.start(options).await?
     };
     source.set_routing(context.connector.clone(), route_table);
+    source.set_facts(facts);
     source.report_to(context.losses.clone());
     Ok(source)
 }

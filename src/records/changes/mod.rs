@@ -338,7 +338,6 @@ impl RecordBuilder {
             return Err(undescribed(change));
         };
         let table = &bound.table;
-        self.chain.null_payload = bound.null_payload(change.commit);
         let images = Images::new(connector, change, &metadata.details);
         let tuple = images.after.as_ref().map(|row| row.new);
         let poison = |problem| bound.poison(problem, tuple, change.lsn);
@@ -388,6 +387,7 @@ impl RecordBuilder {
                 },
                 time_ms: metadata.time_ms,
                 envelope: Some(&envelope),
+                null_payload: bound.null_payload(connector, change.commit),
             };
             let output = Output {
                 connector,

@@ -308,8 +308,7 @@ pub(super) fn route<'a>(
         trace::carry_on(&content.read(at, name, &Kind::String)?, &mut headers);
     }
     headers.push((Cow::Borrowed("id"), id));
-    // A logical message is never updated, and has no computed columns.
-    if matches!((content, &payload.value), (Content::Row(..), Value::Null)) {
+    if matches!(payload.value, Value::Null) {
         null_payload.verify(options)?;
     }
     let mut altered = false;

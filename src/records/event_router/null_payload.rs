@@ -11,7 +11,9 @@ pub(in crate::records) enum NullPayload {
     Committed,
     /// The publication may have left out an update that has set the payload.
     MayBeUpdated,
-    /// A comparison asks for the record that Debezium or an earlier release has published.
+    /// `skipped.operations` may have done so.
+    UpdatesSkipped,
+    /// A logical message is never updated, and a comparison asks for what Debezium or an earlier release has published.
     Unchecked,
 }
 
@@ -21,16 +23,18 @@ impl NullPayload {
         if self == Self::Unchecked || !options.doubts_null_payloads() {
             return Ok(());
         }
-        let reason = if options.has_member_as_payload() {
-            "the member that the payload is computed from is absent or null, and a tombstone would delete \
-             the event's key downstream"
+        let cause = if options.has_member_as_payload() {
+            "the member that the payload is computed from is absent or null"
+        } else if self == Self::UpdatesSkipped {
+            "the payload is NULL, but an update in the same transaction may have set it, because \
+             skipped.operations has u"
         } else if self == Self::MayBeUpdated {
             "the payload is NULL, but an update in the same transaction may have set it, because the \
-             publication has no updates or was altered after this event; a tombstone would delete the \
-             event's key downstream"
+             publication has no updates, or may have had none when this event was written"
         } else {
             return Ok(());
         };
+        let reason = format!("{cause}; a tombstone would delete the event's key downstream");
         Err(RowProblem {
             cause: PoisonCause::NullPayload,
             remedy: Some(Box::new(options.tombstone_step())),

@@ -36,7 +36,7 @@ use structs::Layout;
 use super::changes::Op;
 use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
-use super::event_router::{Content, NullPayload, Roles, RouterInput, RouterState};
+use super::event_router::{Content, Roles, RouterInput, RouterState};
 use super::expand::{Form, Forms, Target};
 use super::guess::literal;
 use super::problem::RowProblem;
@@ -60,8 +60,6 @@ pub(super) struct ChainState {
     pub(super) forms: Forms,
     /// Replaces the choice between the forms of the current event, and tolerates what the form loses.
     pub(super) forced_form: Option<Form>,
-    /// Of the current row.
-    pub(super) null_payload: NullPayload,
 }
 
 /// Each kind of transform uses one of these.
@@ -82,7 +80,6 @@ impl ChainState {
             shared_headers: Vec::new(),
             forms: Forms::new(Target::Lossy),
             forced_form: None,
-            null_payload: NullPayload::Committed,
         }
     }
 }
@@ -149,14 +146,7 @@ fn run_record<'a>(
         let effect = match kind {
             TransformKind::EventRouter(options) => {
                 let router = &mut state.routers[number];
-                route(
-                    options,
-                    number,
-                    router,
-                    &mut state.forms,
-                    state.null_payload,
-                    &mut record,
-                )?
+                route(options, number, router, &mut state.forms, &mut record)?
             }
             kind => apply(connector, kind, caches, &mut state.forms, &mut record)?,
         };
@@ -345,7 +335,6 @@ fn route<'a>(
     number: usize,
     state: &mut RouterState,
     forms: &mut Forms,
-    null_payload: NullPayload,
     record: &mut ChainRecord<'_, 'a>,
 ) -> Result<Effect, RowProblem> {
     if record.is_tombstone() {
@@ -380,7 +369,7 @@ fn route<'a>(
         schema_name,
         headers: record.headers().to_vec(),
         time_ms: raw.time_ms,
-        null_payload,
+        null_payload: raw.null_payload,
     };
     let draft = match &raw.content {
         RawContent::Message { .. } | RawContent::Absent => return Ok(Effect::Skipped),

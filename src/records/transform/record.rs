@@ -6,7 +6,7 @@ use std::mem::take;
 use crate::records::changes::{Envelope, Op};
 use crate::records::columns::{Row, Table};
 use crate::records::draft::{Draft, DraftHeader};
-use crate::records::event_router::Roles;
+use crate::records::event_router::{NullPayload, Roles};
 use crate::records::problem::RowProblem;
 use crate::records::value::{Struct, Value};
 
@@ -20,6 +20,7 @@ pub(in crate::records) struct Raw<'r, 'a> {
     pub(in crate::records) time_ms: i64,
     /// What the change becomes if no router takes it; `None` unless `change.events` is true.
     pub(in crate::records) envelope: Option<&'r Envelope<'r, 'a>>,
+    pub(in crate::records) null_payload: NullPayload,
 }
 
 /// What the change holds.

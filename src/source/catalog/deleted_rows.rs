@@ -34,9 +34,19 @@ impl Catalog<'_> {
                 literal(publication)
             ));
         }
-        let explain =
-            |rows: &String| format!("EXPLAIN (ANALYZE, FORMAT JSON) SELECT xmin FROM {rows};");
-        let scans: String = catalogs.iter().map(explain).collect();
+        self.may_have_lost_rows(&catalogs).await
+    }
+
+    /// Whether a slot may still need a deleted row of the `catalogs`, each of which has a condition that a unique
+    /// index serves. The session must not be in a transaction.
+    pub(in crate::source) async fn may_have_lost_rows(
+        self,
+        catalogs: &[String],
+    ) -> Result<bool, Failure> {
+        let scans: String = catalogs
+            .iter()
+            .map(|rows| format!("EXPLAIN (ANALYZE, FORMAT JSON) SELECT xmin FROM {rows};"))
+            .collect();
         let sql = format!(
             "SET LOCAL jit = off; SET LOCAL max_parallel_workers_per_gather = 0; \
              SET LOCAL enable_seqscan = off; \

@@ -14,57 +14,81 @@ use crate::common::xid::Xid;
 use crate::config::{Autocreate, SourceConnector};
 use crate::postgres::{identifier, literal};
 use crate::source::catalog::{Catalog, Table};
+use crate::source::stream::facts::StreamFacts;
 
-/// The transactions whose updates the connector's publication is known to send.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PublishedUpdates {
-    None,
-    /// This transaction has set the publication's options. Postgres decodes a change with the options of its time,
-    /// and the catalog does not keep the earlier ones.
-    Since(Xid),
-    All,
+/// Whether the connector's publication has updates, and for which transactions that is known.
+///
+/// Postgres decodes a change with the publication's options of its time, and the catalog has only today's. The id of
+/// the transaction that has set them does not show when it committed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) struct PublishedUpdates {
+    has_updates: bool,
+    /// The transaction that has set the options. `None` if it is too old to be compared with other ids.
+    set_by: Option<Xid>,
+    /// A transaction before this one may have had other options, although it does not precede `set_by`. `None` if
+    /// the slot has no such transaction.
+    certain_from: Option<Xid>,
+    /// The options were set together with the oldest table, as by `CREATE PUBLICATION`.
+    is_as_old_as_tables: bool,
 }
 
 impl PublishedUpdates {
-    /// If the publication does not exist, the result is that of the publication which a start would create.
-    pub(in crate::source) async fn read(
+    /// Describes the connector's publication, or else the one that a start would create. A `stream` remembers when it
+    /// has first seen the options. Postgres describes each table again after they change.
+    pub(crate) async fn read(
         catalog: Catalog<'_>,
         connector: &SourceConnector,
+        stream: Option<&StreamFacts>,
     ) -> Result<Self, Failure> {
-        #[derive(Deserialize)]
-        struct Options {
-            has_updates: bool,
-            /// `None` if it is too old to be compared with the id of a waiting transaction.
-            xid: Option<Xid>,
-        }
+        // An id plus its age is the next id, which belongs to a transaction that has not written yet.
         let sql = format!(
             "SELECT json_build_object('has_updates', pubupdate, \
-             'xid', CASE WHEN age(xmin) BETWEEN 0 AND 2 ^ 30 THEN xmin::text::bigint END) \
-             FROM pg_publication WHERE pubname = {}",
+             'set_by', CASE WHEN age(p.xmin) BETWEEN 0 AND 2 ^ 30 THEN p.xmin::text::bigint END, \
+             'certain_from', CASE WHEN age(p.xmin) BETWEEN 0 AND (SELECT age(catalog_xmin) \
+             FROM pg_replication_slots WHERE slot_name = {}) THEN (p.xmin::text::bigint + age(p.xmin)) & 4294967295 END, \
+             'is_as_old_as_tables', (p.xmin = (SELECT r.xmin FROM pg_publication_rel r WHERE prpubid = p.oid \
+             ORDER BY r.oid LIMIT 1)) IS TRUE) FROM pg_publication p WHERE pubname = {}",
+            literal(&connector.slot.name),
             literal(&connector.publication.name)
         );
-        let found: Vec<Options> = catalog.json("read the publication's options", &sql).await?;
-        let Some(options) = found.first() else {
+        let mut found: Vec<Self> = catalog.json("read the publication's options", &sql).await?;
+        let Some(mut updates) = found.pop() else {
             let (_, tables) = catalog.own_tables(&connector.tables).await?;
-            return Ok(if is_created_with_updates(connector, &tables) {
-                Self::All
-            } else {
-                Self::None
+            return Ok(Self {
+                has_updates: is_created_with_updates(connector, &tables),
+                ..Self::default()
             });
         };
-        if !options.has_updates {
-            return Ok(Self::None);
+        let Some(stream) = stream else {
+            // No other reader publishes from the slot.
+            updates.certain_from = None;
+            return Ok(updates);
+        };
+        if updates.certain_from.is_none() {
+            return Ok(updates);
         }
-        Ok(options.xid.map_or(Self::All, Self::Since))
+        if let Some(earlier) = stream.published_updates()
+            && earlier.set_by == updates.set_by
+        {
+            return Ok(earlier);
+        }
+        let catalogs =
+            ["pg_publication", "pg_publication_rel"].map(|name| format!("{name} WHERE oid > 0"));
+        // There were no earlier options, unless the publication or its tables have replaced others.
+        if updates.is_as_old_as_tables && !catalog.may_have_lost_rows(&catalogs).await? {
+            updates.certain_from = None;
+        }
+        stream.set_published_updates(updates);
+        Ok(updates)
     }
 
-    /// `commit` is `None` for a row that was read from its table. Such a row is judged like a new one, so that a
-    /// snapshot, a repair and a verification agree with the stream.
-    pub(crate) fn include(self, commit: Option<CommitInfo>) -> bool {
-        match self {
-            Self::None => false,
-            Self::Since(xid) => commit.is_none_or(|commit| !Xid::new(commit.xid).precedes(xid)),
-            Self::All => true,
+    /// Whether the server sends the updates of a transaction; `None` if that is not known. `commit` is `None` for a
+    /// row that was read from its table. Such a row is judged like a new one, so that a snapshot, a repair and a
+    /// verification agree with the stream.
+    pub(crate) fn are_sent(self, commit: Option<CommitInfo>) -> Option<bool> {
+        match (commit, self.certain_from.or(self.set_by)) {
+            (Some(commit), Some(first)) if Xid::new(commit.xid).precedes(first) => None,
+            _ => Some(self.has_updates),
         }
     }
 }
@@ -127,11 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn updates_are_not_known_for_a_transaction_that_is_older_than_the_options() {
-        let of = |xid| Some(CommitInfo { xid, time_us: 0 });
-        let updates = PublishedUpdates::Since(Xid::new(5));
-        assert!(updates.include(of(5)) && updates.include(of(6)) && updates.include(None));
-        assert!(!updates.include(of(4)) && !updates.include(of(u32::MAX)));
-        assert!(!PublishedUpdates::None.include(None));
+    fn updates_are_not_known_for_a_transaction_that_may_have_written_before_the_options() {
+        let updates = PublishedUpdates {
+            has_updates: true,
+            set_by: Some(Xid::new(5)),
+            certain_from: Some(Xid::new(7)),
+            is_as_old_as_tables: false,
+        };
+        let are_sent =
+            [u32::MAX, 4, 6, 7].map(|xid| updates.are_sent(Some(CommitInfo { xid, time_us: 0 })));
+        assert_eq!(are_sent, [None, None, None, Some(true)]);
+        assert_eq!(updates.are_sent(None), Some(true));
     }
 }

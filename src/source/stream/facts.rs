@@ -20,6 +20,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::Xid;
 use crate::postgres::Session;
+use crate::source::PublishedUpdates;
 use crate::source::pgoutput::TypeName;
 use crate::source::row::Relation;
 use crate::source::server::synchronous;
@@ -43,9 +44,18 @@ struct State {
     deadline: Option<(Xid, Instant)>,
     /// The relations that were looked up too early.
     premature: HashMap<u32, Relation>,
+    published_updates: Option<PublishedUpdates>,
 }
 
 impl StreamFacts {
+    pub(in crate::source) fn published_updates(&self) -> Option<PublishedUpdates> {
+        self.0.lock().published_updates
+    }
+
+    pub(in crate::source) fn set_published_updates(&self, updates: PublishedUpdates) {
+        self.0.lock().published_updates = Some(updates);
+    }
+
     pub(super) fn add_type(&self, name: TypeName) {
         self.0.lock().type_names.insert(name.oid, name);
     }

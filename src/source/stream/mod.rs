@@ -224,6 +224,11 @@ impl Source {
         self.relations.routing = Some((connector, routing));
     }
 
+    /// Continues with the `facts` that were read before the stream began.
+    pub(crate) fn set_facts(&mut self, facts: StreamFacts) {
+        self.facts = facts;
+    }
+
     /// Asks for attention when the changes of a possible partition are skipped.
     pub(crate) fn report_to(&mut self, losses: PossibleLosses) {
         self.losses = Some(losses);

@@ -23,8 +23,8 @@ use crate::records::{Conversion, Form, Item, PoisonCause, RecordBuilder, timesta
 use crate::registry::Resolver;
 use crate::source::row::{Change, Event, Operation, Relation};
 use crate::source::{
-    OutboxReader, PublishedUpdates, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace,
-    Selection, UndeliveredChanges,
+    OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, RowPlace, Selection,
+    UndeliveredChanges,
 };
 
 #[derive(Debug, Clone)]
@@ -194,7 +194,7 @@ impl Row {
 
     pub(super) fn is_published(&self, absent: &Fingerprints) -> bool {
         self.record()
-            .is_some_and(|record| !record.proofs().all(|it| absent.contains(it)))
+            .is_some_and(|record| !record.proofs().all(|proof| absent.contains(proof)))
     }
 }
 
@@ -325,7 +325,7 @@ impl RowRouter {
                         .allow_omitted_columns(&relation, &mut table.facts);
                     if form == RowForm::Brief {
                         // A brief row may have NULL in place of its payload.
-                        table.published_updates = PublishedUpdates::All;
+                        table.published_updates = None;
                     }
                     self.records.builder.bind_resolved(&relation, &table)?;
                     continue;

@@ -275,12 +275,17 @@ fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was
 
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
     walpost.wait_streaming();
+    // This transaction has a lower id than the event's, but commits after it.
+    let mut migration = scene.connect();
+    migration
+        .batch_execute(&format!("begin; {add_updates}"))
+        .unwrap();
     scene.sql(&format!(
         "{INSERT} ('order', 'late', null); update outbox set payload = '1'"
     ));
     walpost.expect_exit(4, &["the payload is NULL", LINE]);
     // The slot still lacks that update.
-    scene.sql(&add_updates);
+    migration.batch_execute("commit").unwrap();
     walpost.again().expect_exit(4, &["the payload is NULL"]);
 
     let tolerant = connector.clone().set("errors.tolerance", "all");
@@ -298,6 +303,15 @@ fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was
     assert_eq!(values, [None, Some(&b"null"[..]), Some(b"{}")]);
     walpost.stop();
     assert!(!check().text().contains("has no updates"));
+
+    let skipping = connector.clone().set("skipped.operations", "u");
+    run_files(&["check"], &worker, &[&skipping])
+        .expect(0)
+        .warns(&["skipped.operations has u", LINE]);
+    scene.sql(&format!(
+        "{INSERT} ('order', 'skipped', null); update outbox set payload = '1'"
+    ));
+    Walpost::start(&worker, &[&skipping]).expect_exit(4, &["skipped.operations has u", LINE]);
 }
 
 /// They go to any partition, so somebody must be able to see that there are some.

@@ -114,7 +114,7 @@ fn a_table_that_no_predicate_matches_is_reported_once_and_counted() {
         .set("transforms", "decode,rename,outbox")
         .set(
             "transforms.decode.type",
-            "DecodeLogicalDecodingMessageContent",
+            "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent",
         )
         .set("transforms.rename.regex", r".*\.message");
     run_files(&["check"], &scene.worker(), &[&of_messages])

@@ -14,14 +14,15 @@ use super::table::OutboxLayout;
 use super::window::{Window, WindowEnd};
 use super::{Ahead, is_change, is_description};
 use crate::common::error::Failure;
+use crate::common::lsn::CommitInfo;
 use crate::common::record::FastMap;
-use crate::common::xid::Xid;
-use crate::config::Database;
-use crate::postgres::{Frame, Session, literal};
+use crate::config::{Database, SourceConnector};
+use crate::postgres::{Frame, Session};
 use crate::source::pgoutput::{self, Message};
 use crate::source::stream::Source;
 use crate::source::stream::in_progress::{join, spawn};
 use crate::source::stream::relation::Described;
+use crate::source::{Catalog, PublishedUpdates, StreamFacts};
 
 #[derive(Default)]
 pub(super) struct Collector {
@@ -192,17 +193,22 @@ impl Source {
         }
         let bytes = collector.bytes + if is_first { 0 } else { message.len() };
         if bytes > self.hold.limit && !collector.spool.has_file() {
-            let xid = self.transactions.current().map_or(0, |commit| commit.xid);
-            match collector.publishes_updates {
-                Some(true) => {
+            let commit = self.transactions.current();
+            match (collector.publishes_updates, &self.relations.routing) {
+                (Some(false), _) => return Ok(Collected::After(WindowEnd::Limit)),
+                (Some(true), _) | (None, None) => {
+                    let xid = commit.map_or(0, |commit| commit.xid);
                     info!(xid, "spilling a large transaction to a temporary file");
                     collector.spool.spill()?;
                 }
-                Some(false) => return Ok(Collected::After(WindowEnd::Limit)),
-                None => {
+                (None, Some((connector, _))) => {
                     let database = self.hold.database.clone();
-                    let lookup =
-                        may_have_updates(database, self.publication.clone(), Xid::new(xid));
+                    let lookup = may_have_updates(
+                        database,
+                        Arc::clone(connector),
+                        self.facts.clone(),
+                        commit,
+                    );
                     collector.publication_lookup = Some(spawn(lookup));
                     return Ok(Collected::Waiting);
                 }
@@ -228,21 +234,19 @@ impl Source {
     }
 }
 
-/// Whether the server may send updates of the transaction `xid`. It uses the publication as it was then, so a
-/// publication that was altered since may have had them. Without an answer, a needless file is the lesser harm.
-async fn may_have_updates(database: Database, publication: String, xid: Xid) -> bool {
-    let sql = format!(
-        "SELECT count(*) FROM pg_publication WHERE pubname = {} AND NOT pubupdate \
-         AND age(xmin) NOT BETWEEN 0 AND age('{xid}'::xid)",
-        literal(&publication)
-    );
-    let without_updates = async {
+/// Whether the server may send the updates of `commit`. Without an answer, a needless file is the lesser harm.
+async fn may_have_updates(
+    database: Database,
+    connector: Arc<SourceConnector>,
+    stream: StreamFacts,
+    commit: Option<CommitInfo>,
+) -> bool {
+    let reading = async {
         let session = Session::open(&database, "large transaction").await?;
-        let attempt = "check whether the publication has updates";
-        session.number::<u64>(attempt, &sql).await
+        PublishedUpdates::read(Catalog::new(&session), &connector, Some(&stream)).await
     };
-    match without_updates.await {
-        Ok(count) => count == 0,
+    match reading.await {
+        Ok(updates) => updates.are_sent(commit) != Some(false),
         Err(error) => {
             debug!(%error, "assuming that the publication has updates");
             true
