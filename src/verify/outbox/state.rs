@@ -41,6 +41,7 @@ impl RowState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AbsenceReason {
     MayOverwrite,
+    MayReorder,
     UnknownOrder,
     BeforeConnector,
     MayBeDiscarded,
@@ -58,8 +59,9 @@ pub(crate) enum AbsenceReason {
 }
 
 impl AbsenceReason {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 16] = [
         Self::MayOverwrite,
+        Self::MayReorder,
         Self::UnknownOrder,
         Self::BeforeConnector,
         Self::MayBeDiscarded,
@@ -107,6 +109,7 @@ impl AbsenceReason {
                 "may_overwrite",
                 "could overwrite a newer event of their key on a compacted topic",
             ),
+            Self::MayReorder => ("may_reorder", "could follow a newer event of their key"),
             Self::UnknownOrder => (
                 "unknown_order",
                 "share their key, with nothing to show the order of their commits",

@@ -41,4 +41,16 @@ fn topics_with_records_make_it_a_gap_unless_the_slot_has_every_row() {
     outbox = outbox.plain();
     outbox.deliver(8..=8);
     outbox.assert_exactly([1, 2, 3, 4, 5, 7, 8]);
+
+    // As in a takeover that misses Debezium's offset, an expired event would follow a newer one of its key.
+    outbox.expire();
+    outbox.deliver(10..=10);
+    outbox.run(&["offsets", "reset"]).expect(0);
+    outbox.insert([11]);
+    let texts = ["could follow a newer event", "offset.storage.topic"];
+    outbox.spawn().expect_exit(3, &texts);
+    outbox.assert_exactly([10]);
+    outbox = outbox.set("snapshot.existing.slot", "stream");
+    outbox.deliver(12..=12);
+    outbox.assert_exactly(10..=12);
 }

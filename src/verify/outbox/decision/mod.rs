@@ -8,7 +8,8 @@
 //! whose key has several rows to publish in an unknown order. It also needs it for a row that
 //! `snapshot.mode=no_data` may have skipped, that has the id and key of a record with another value, or that has
 //! the id of a discarded dead letter which Kafka has deleted. After `offsets set`, it needs it for a row that nothing
-//! dates, if the topic has lost its first records.
+//! dates, if the topic has lost its first records. The default recovery also stops at a row that could follow a newer
+//! record of its key on any topic.
 
 mod dates;
 mod gap;
@@ -42,6 +43,8 @@ pub(super) struct Rules {
     /// The comparison is for a recovery or repair, which will publish the rows that Kafka lacks.
     pub(super) publishes: bool,
     pub(super) is_recovery: bool,
+    /// Neither a command nor a setting has asked for the recovery.
+    pub(super) is_default_recovery: bool,
     /// The operator has passed `--force`, so a recovery does not stop at rows that could duplicate
     /// or overwrite an event, but publishes them.
     pub(super) force: bool,
@@ -154,7 +157,12 @@ impl Evidence {
         if table.is_pending(row) {
             return RowState::Pending.into();
         }
-        let mut decision = absence.decision(absence.key_order(tables));
+        let order = absence.key_order(tables);
+        let mut decision = absence.decision(order);
+        if rules.is_default_recovery && decision.is_to_be_published() && absence.may_reorder(order)
+        {
+            decision = RowDecision::needing_force(AbsenceReason::MayReorder);
+        }
         decision.precedes_skip = table.precedes_skipped_rows(&row.order);
         match record.filter(|record| !self.is_rejected(record)) {
             _ if !self.skips_poison => decision,

@@ -388,6 +388,35 @@ fn a_recovery_leaves_out_a_row_only_on_proof() {
 
 #[test]
 #[rustfmt::skip]
+fn the_default_recovery_publishes_no_row_after_a_newer_event_of_its_key() {
+    /// The key's last record is that of transaction 104, and the topic is not compacted.
+    fn by_default() -> Case {
+        let mut case = Case::recovered();
+        case.rules.is_default_recovery = true;
+        case.behind(1_500, Some(order(104, None)));
+        case.topic().may_be_compacted = false;
+        case
+    }
+    fn without_offset(case: &mut Case) -> &mut Case {
+        case.table = TableRules::default();
+        case
+    }
+    assert_verdicts(by_default, &[
+        ("above the horizon", |c| c, "publish"),
+        ("began first, committed last", |c| c.at(103, None), "publish"),
+        ("after the first record of an aged topic", |c| c.aged().with(|c| c.topic().partitions[0].first_ms = Some(999)), "publish"),
+        ("perhaps an expired row that was updated", |c| c.aged().with(|c| c.table.activity.has_updates = true), "stop: may_reorder"),
+        ("perhaps expired", |c| without_offset(c).aged(), "stop: may_reorder"),
+        ("inserted after the last record", |c| without_offset(c).aged().at(105, Some(1_600)), "publish"),
+        ("its key has no record", |c| without_offset(c).aged().with(|c| c.evidence.last_records.clear()), "publish"),
+        ("newer, in a whole topic", without_offset, "publish out of order"),
+        ("older, in a copy of the topic", |c| without_offset(c).at(103, None), "stop: may_reorder"),
+        ("asked for", |c| without_offset(c).aged().with(|c| c.rules.is_default_recovery = false), "publish out of order"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
 fn a_recovery_overwrites_nothing_on_a_compacted_topic() {
     assert_verdicts(Case::recovered, &[
         ("began first, committed last", |c| c.behind(1_500, Some(order(106, None))), "publish"),

@@ -165,6 +165,21 @@ impl Absence<'_> {
         order.unwrap_or(Ordering::Greater)
     }
 
+    /// Whether publishing the row could put it after a newer event of its key. `order` is [`Self::key_order`]. Without
+    /// proof, that takes a hint: the row's record may have expired, or the row seems older than that of the last record.
+    pub(super) fn may_reorder(&self, order: Ordering) -> bool {
+        if order.is_ne() {
+            return order.is_lt();
+        }
+        self.may_precede_log_start()
+            || self
+                .last_records()
+                .iter()
+                .filter_map(|last| last.row)
+                .filter(|other| other.table == self.row.table)
+                .any(|other| self.table.seems_later(&other.order, &self.row.order))
+    }
+
     /// Whether this row's version column is lower than that of a row which produced its key's last
     /// record in a partition.
     pub(super) fn has_lower_version(&self) -> bool {

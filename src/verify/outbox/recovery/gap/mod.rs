@@ -150,6 +150,8 @@ impl<'a> GapSearch<'a> {
             checkpoints: request.checkpoints().to_vec(),
             publishes: true,
             is_recovery: true,
+            is_default_recovery: request.is_automatic
+                && !self.comparison.connector.recovery.requires_recovery(),
             force: request.force,
             ids_are_stable: request.history == WalHistory::Same,
             unmatched_from_ms: has_lost_commits.then_some(from_ms),
@@ -341,18 +343,26 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
     let Some(worst) = report.needing_force.keys().next() else {
         return Ok(());
     };
-    let doubts = report.needing_force.iter().map(|(reason, doubtful)| {
-        let rows = reason.describe_rows(doubtful.count);
-        let id = &doubtful.example_id;
-        format!("{rows}, such as event {id:?}")
-    });
-    let mut failure = Failure::gap(format!(
-        "Kafka lacks {}",
-        Vec::from_iter(doubts).join(", and ")
-    ));
+    let doubts: Vec<String> = report
+        .needing_force
+        .iter()
+        .map(|(reason, doubtful)| {
+            let rows = reason.describe_rows(doubtful.count);
+            let id = &doubtful.example_id;
+            format!("{rows}, such as event {id:?}")
+        })
+        .collect();
+    let mut failure = Failure::gap(format!("Kafka lacks {}", doubts.join(", and ")));
+    if !request.has_offset && matches!(request.slot, SlotContent::AfterGap(_)) {
+        failure = failure.detail(
+            "The slot's previous reader may have published these rows, and Kafka may have removed their records \
+             since. If that reader has stored an offset, correct name, topic.prefix or offset.storage.topic \
+             instead. To stream without these rows, set snapshot.existing.slot=stream for one start.",
+        );
+    }
     if matches!(
         worst,
-        AbsenceReason::MayOverwrite | AbsenceReason::UnknownOrder
+        AbsenceReason::MayOverwrite | AbsenceReason::MayReorder | AbsenceReason::UnknownOrder
     ) {
         failure = failure.detail(
             "A forced recovery lists these rows. Afterwards, resend the newest \
