@@ -30,15 +30,21 @@ pub(crate) struct EarlierDeletes {
     lsn: u64,
     #[serde(rename = "counts")]
     statistics: DeleteStatistics,
+    /// A count of unexplained deletes has risen, and is still negative. A reset leaves the count of a table with a
+    /// cleanup far below 0, so its sign no longer shows such deletes.
+    #[serde(rename = "risen", default, skip_serializing_if = "std::ops::Not::not")]
+    has_risen_below_zero: bool,
+}
+
+impl EarlierDeletes {
+    fn has_unexplained(&self) -> bool {
+        self.has_risen_below_zero || self.statistics.unexplained.values().any(|count| *count > 0)
+    }
 }
 
 impl DeleteStatistics {
     pub(crate) fn unexplained_of(&self, table: u32) -> i64 {
         self.unexplained.get(&table).copied().unwrap_or(0)
-    }
-
-    fn has_unexplained(&self) -> bool {
-        self.unexplained.values().any(|count| *count > 0)
     }
 
     /// How many deletes the cleanups have recorded. Unlike the statistics, that number is never reset.
@@ -60,19 +66,23 @@ impl Horizon {
             .deletes
             .as_ref()
             .map_or(&none, |earlier| &earlier.statistics);
+        let had_unexplained = self
+            .deletes
+            .as_ref()
+            .is_some_and(EarlierDeletes::has_unexplained);
         let Some(now) = now else {
-            return before.has_unexplained();
+            return had_unexplained;
         };
         if now.reset_us != before.reset_us {
             let recorded_since = (now.recorded() - before.recorded()).max(0);
-            return before.has_unexplained() || now.total.cast_signed() > recorded_since;
+            return had_unexplained || now.total.cast_signed() > recorded_since;
         }
         let has_risen = now
             .unexplained
             .keys()
             .chain(before.unexplained.keys())
             .any(|table| now.unexplained_of(*table) > before.unexplained_of(*table));
-        has_risen || (!has_same_wal && before.has_unexplained())
+        has_risen || (!has_same_wal && had_unexplained)
     }
 
     /// The stored statistics of deleted outbox rows, if they date from the LSN of `sample` or
@@ -84,24 +94,29 @@ impl Horizon {
 
     /// Merges delete statistics, which were read before the WAL had reached `lsn`, into the stored ones.
     pub(super) fn add_deletes(&mut self, mut lsn: u64, mut statistics: DeleteStatistics) {
+        let earlier = self
+            .deletes
+            .as_ref()
+            .filter(|earlier| earlier.statistics.reset_us == statistics.reset_us);
+        let mut has_risen_below_zero = earlier.is_some_and(|earlier| earlier.has_risen_below_zero);
         // A dropped partition takes its deletes out of the total.
-        if let Some(earlier) = &self.deletes
-            && earlier.statistics.reset_us == statistics.reset_us
+        if let Some(earlier) = earlier
             && earlier.statistics.total <= statistics.total
         {
             // The statistics lag behind the cleanup's own count, which lowers the difference for a while.
             let known = &earlier.statistics;
-            let tables = known
+            has_risen_below_zero |= statistics
+                .unexplained
+                .iter()
+                .any(|(table, count)| known.unexplained_of(*table) < *count && *count < 0);
+            statistics.unexplained = known
                 .unexplained
                 .keys()
-                .chain(statistics.unexplained.keys());
-            let highest = |table| {
-                known
-                    .unexplained_of(table)
-                    .max(statistics.unexplained_of(table))
-            };
-            statistics.unexplained = tables
-                .map(|table| (*table, highest(*table)))
+                .chain(statistics.unexplained.keys())
+                .map(|table| {
+                    let count = statistics.unexplained_of(*table);
+                    (*table, count.max(known.unexplained_of(*table)))
+                })
                 .filter(|(_, count)| *count != 0)
                 .collect();
             if statistics.unexplained == known.unexplained {
@@ -109,7 +124,11 @@ impl Horizon {
             }
         }
         if statistics.unexplained.len() <= TABLES_KEPT {
-            self.deletes = Some(EarlierDeletes { lsn, statistics });
+            self.deletes = Some(EarlierDeletes {
+                lsn,
+                statistics,
+                has_risen_below_zero,
+            });
         }
     }
 }
@@ -119,14 +138,37 @@ mod tests {
     use super::super::tests::at_second;
     use super::*;
 
-    #[test]
-    fn deletes_count_since_the_offset_and_earlier_ones_only_if_the_statistics_were_lost() {
-        // Each side has the time of the reset, the counted deletes, and those that the cleanup has recorded.
-        let statistics = |(reset_us, total, recorded): (i64, u64, i64)| DeleteStatistics {
+    /// From the time of the reset, the counted deletes, and those that the cleanup has recorded.
+    fn statistics((reset_us, total, recorded): (i64, u64, i64)) -> DeleteStatistics {
+        DeleteStatistics {
             reset_us,
             total,
             unexplained: [(7, total.cast_signed() - recorded)].into(),
-        };
+        }
+    }
+
+    #[test]
+    fn an_earlier_reset_hides_no_delete_from_a_later_one() {
+        for (readings, expected) in [
+            (&[(2, 0, 100), (2, 5, 105)][..], false),
+            (&[(2, 0, 100), (2, 6, 105)], true),
+            (&[(2, 0, 100), (2, 6, 105), (2, 8, 107)], true),
+            // The statistics lag behind the cleanup's own count.
+            (&[(2, 0, 100), (2, 0, 105), (2, 5, 105)], false),
+            (&[(1, 0, 5), (1, 5, 5)], false),
+        ] {
+            let mut horizon = Horizon::default();
+            for reading in readings {
+                horizon.add_deletes(1, statistics(*reading));
+            }
+            let stored = Horizon::decode(&horizon.encode()).unwrap();
+            let found = stored.may_precede_deletes(Some(&statistics((3, 0, 107))), true);
+            assert_eq!(found, expected, "{readings:?}");
+        }
+    }
+
+    #[test]
+    fn deletes_count_since_the_offset_and_earlier_ones_only_if_the_statistics_were_lost() {
         for (before, now, has_same_wal, expected) in [
             ((1, 0, 0), Some((1, 0, 0)), true, false),
             ((1, 0, 0), Some((1, 1, 0)), true, true),
