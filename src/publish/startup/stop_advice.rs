@@ -1,6 +1,9 @@
 //! Tries the recovery that a stop advises as a dry run, so that the stop's first step is one that works.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::probes::{answer_probes, late_tables_of};
 use crate::common::diagnostic::Step;
@@ -8,6 +11,10 @@ use crate::common::error::{Class, Failure};
 use crate::config::SourceConnector;
 use crate::postgres::Session;
 use crate::start::{RecoverOptions, Request, Start, StartupFacts};
+
+/// A dry run can read the whole outbox and its topics, and it only chooses the advice. The limit leaves room for its
+/// wait for the server's statistics.
+const DRY_RUN_LIMIT: Duration = Duration::from_secs(30);
 
 /// If `stop` advises a `walpost recover` that would be rejected, gives it the reason and the steps of that rejection.
 pub(super) async fn with_working_steps(
@@ -22,8 +29,16 @@ pub(super) async fn with_working_steps(
         Some(step) if step.text == recover.text => step.is_manual(),
         _ => return stop,
     };
-    let Err(rejection) = try_recovery(session, facts, connector).await else {
-        return stop;
+    let trying = Box::pin(try_recovery(session, facts, connector));
+    let rejection = match timeout(DRY_RUN_LIMIT, trying).await {
+        Ok(Ok(())) => return stop,
+        Ok(Err(rejection)) => rejection,
+        Err(_) => {
+            return stop.detail(format!(
+                "A dry run of the recovery was cut short after {} s. If the recovery is rejected, it prints the next step.",
+                DRY_RUN_LIMIT.as_secs()
+            ));
+        }
     };
     match rejection.class() {
         Class::Gap => message.steps.clear(),
