@@ -84,16 +84,18 @@ fn the_predecessor_decides_which_defaults_have_changed() {
     assert_eq!(Predecessor::Walpost(current).changed_defaults().count(), 0);
 }
 
+/// Whether an upgrade from 0.10.0 names the setting that restores the stop at a gap.
+fn advises_stop(properties: &[(&str, &str)]) -> bool {
+    let previous = Predecessor::Walpost(Release::parse("0.10.0"));
+    let connector = SourceConnector::for_test(properties);
+    notices(previous, &connector, Shape::default())
+        .into_iter()
+        .flat_map(|notice| notice.steps)
+        .any(|step| step.text == "offset.gap.strategy=stop")
+}
+
 #[test]
 fn the_previous_release_has_stopped_at_a_gap() {
-    let previous = Predecessor::Walpost(Release::parse("0.10.0"));
-    let advises_stop = |properties: &[(&str, &str)]| {
-        let connector = SourceConnector::for_test(properties);
-        notices(previous, &connector, Shape::default())
-            .into_iter()
-            .flat_map(|notice| notice.steps)
-            .any(|step| step.text == "offset.gap.strategy=stop")
-    };
     assert!(advises_stop(&[]));
     assert!(!advises_stop(&[("offset.gap.strategy", "recover")]));
     assert!(!advises_stop(&[("snapshot.mode", "when_needed")]));

@@ -70,9 +70,9 @@ impl CleanedTable {
         Some(Self {
             oid: table.oid(),
             label: table.label.clone(),
-            before_gap: statistics.map(|it| UnexplainedDeletes {
-                reset_us: it.reset_us,
-                count: it.unexplained_of(table.oid()),
+            before_gap: statistics.map(|statistics| UnexplainedDeletes {
+                reset_us: statistics.reset_us,
+                count: statistics.unexplained_of(table.oid()),
             }),
         })
     }
@@ -88,7 +88,9 @@ impl CleanedTable {
             return Ok(Vec::new());
         }
         if session.version().await? / 10_000 < TIMELY_STATISTICS_SINCE {
-            let doubts = tables.iter().map(|it| (it, LATE_STATISTICS.to_owned()));
+            let doubts = tables
+                .iter()
+                .map(|table| (table, LATE_STATISTICS.to_owned()));
             return Ok(doubts.collect());
         }
         let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
@@ -214,7 +216,7 @@ pub(super) async fn count_records_without_row(
             if let Routed::Record(record) = &row.routed {
                 record
                     .fingerprints()
-                    .for_each(|it| _ = unmatched.remove(&it));
+                    .for_each(|fingerprint| _ = unmatched.remove(&fingerprint));
             }
         });
         reading.await?;
