@@ -1,14 +1,18 @@
 //! Evidence that no row of a gap was deleted belongs to its table, whoever has written the offset.
 
+use std::sync::Arc;
+
 use super::deleted_at_once::has_possible_loss;
+use crate::postgres::failover::wait_replayed;
 use crate::support::outbox::{Outbox, counts, insert};
+use crate::support::postgres::Shutdown;
 use crate::support::verification::{summary, through_now, unix_seconds};
 use crate::support::{Postgres, consumer, scene, wait};
 
 const MAY_LACK: &str = "may lack rows of the gap";
 
 /// `sql/cleanup.sql` is installed for the first one.
-fn two_tables(postgres: std::sync::Arc<Postgres>) -> Outbox {
+fn two_tables(postgres: Arc<Postgres>) -> Outbox {
     let mut outbox = Outbox::on("deletes", postgres, "outbox.sql");
     (outbox.scene).sql("create table outbox2 (like outbox including all)");
     outbox.scene.sql(&scene::file("cleanup.sql"));
@@ -47,6 +51,37 @@ fn the_cutoff_of_the_outbox_excuses_no_delete_of_another_table() {
     walpost.wait_complaint(&[&reason]);
     assert!(has_possible_loss(&mut walpost));
     outbox.assert_exactly([1, 2, 4]);
+}
+
+fn fail_over(outbox: &mut Outbox) {
+    let standby = outbox.scene.postgres.standby(&[]);
+    wait_replayed(&mut outbox.scene, &standby);
+    outbox.scene.postgres.stop(Shutdown::Immediate);
+    standby.promote();
+    let port = standby.port().to_string();
+    outbox.connector = outbox.connector.clone().set("database.port", &port);
+    outbox.scene.postgres = standby;
+    outbox.scene.reconnect();
+}
+
+#[test]
+fn a_failover_while_idle_leaves_a_possible_loss_only_if_the_offset_has_recorded_deletes() {
+    for has_deletes in [false, true] {
+        let mut outbox = Outbox::on("deletes", Postgres::primary(15, &[]), "outbox.sql").plain();
+        outbox.deliver(1..=2);
+        if has_deletes {
+            let sql = "delete from outbox where version = 1";
+            delete(&mut outbox, "outbox", sql);
+            outbox.deliver(3..=3);
+        } else {
+            outbox.insert([3]);
+        }
+        fail_over(&mut outbox);
+        outbox.insert([4]);
+        let mut walpost = outbox.start();
+        assert_eq!(has_possible_loss(&mut walpost), has_deletes);
+        outbox.assert_exactly(1..=4);
+    }
 }
 
 #[test]
