@@ -139,6 +139,8 @@ pub(super) struct Plan {
     pub(super) updates_events: bool,
     /// Whether walpost marks the outbox's rows as sent.
     pub(super) is_marked: bool,
+    /// Whether each operation drops the slot, and no row is deleted.
+    pub(super) loses_only_its_slot: bool,
     /// From which run on the outbox's topic is due to grow, which it does once while the connector streams. The last
     /// judgement counts as a further run.
     pub(super) grows_from: Option<usize>,
@@ -157,11 +159,13 @@ impl Plan {
         } else {
             Tables::ChangeEvents
         };
+        // Few other rounds have only operations from which the connector must recover by itself.
+        let loses_only_its_slot = number % 10 == 6 && settings.operation.is_none();
         let mut runs = Vec::new();
         // These matter only before another failure, and would rarely be drawn there.
         let preludes = [Operation::SkipEvent, Operation::ExpireRecords];
         let is_redeployed = settings.operation.as_deref() == Some(Operation::Redeploy.name());
-        if !is_redeployed && random.u8(..3) == 0 {
+        if !is_redeployed && !loses_only_its_slot && random.u8(..3) == 0 {
             runs.push(Run {
                 until: Phase::Streaming,
                 is_killed: random.bool(),
@@ -179,10 +183,17 @@ impl Plan {
                     operations.retain(|other| !other.is_restore() && *other != Operation::Redeploy);
                 }
             }
+            if loses_only_its_slot {
+                operations = vec![Operation::DropSlot, Operation::RecreateSlot];
+            }
             let operation = random
                 .choice(operations)
                 .expect("OPERATION names an operation of the summary");
-            let until = draw_phase(&mut random, tables, runs.last(), operation);
+            let until = if loses_only_its_slot && runs.is_empty() {
+                Phase::Streaming
+            } else {
+                draw_phase(&mut random, tables, runs.last(), operation)
+            };
             runs.push(Run {
                 until,
                 is_killed: operation == Operation::Kill || random.bool(),
@@ -213,6 +224,7 @@ impl Plan {
             file,
             updates_events,
             is_marked,
+            loses_only_its_slot,
             grows_from: grows.then(|| random.usize(..=runs.len())),
             is_exactly_once: match settings.delivery {
                 Some(promise) => promise == Promise::ExactlyOnce,

@@ -376,6 +376,7 @@ impl Round<'_> {
     /// Lets a cleanup delete an event that the slot will not deliver.
     fn maybe_clean_up(&mut self) {
         if self.random.bool()
+            && !self.plan.loses_only_its_slot
             && self.oracle.deleted_events.are_owed()
             && let Some(id) = self.load.commit_and_clean_up(&mut self.deployment.client)
         {
@@ -465,6 +466,9 @@ impl Round<'_> {
             self.journal.note(&alarm);
             self.oracle.expect_cause(&alarm);
             if !alarm.starts_with(AUTOMATIC_RECOVERY) {
+                if self.self_healing.is_owed() {
+                    self.journal.count("result: a lost slot needs an operator");
+                }
                 self.self_healing
                     .expect_reason(&mut self.deployment, &alarm);
             } else if self.self_healing.is_owed() {

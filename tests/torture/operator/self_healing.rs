@@ -48,29 +48,41 @@ impl SelfHealing {
             return;
         }
         assert!(
-            !deployment.plan.tracks_commits && has_unordered_gap(deployment),
+            has_unordered_gap(deployment),
             "an operator is needed, although the missing events and their order are known: {problem}"
         );
         self.is_owed = false;
     }
 }
 
-/// Whether Kafka lacks events of one key from several transactions.
+/// The transactions of a key's rows.
+#[derive(Default)]
+struct Transactions {
+    published: BTreeSet<i64>,
+    missing: BTreeSet<i64>,
+}
+
+/// Whether a key has missing events of several transactions without commit timestamps, or a missing event whose
+/// transaction began before that of a published one.
 fn has_unordered_gap(deployment: &mut Deployment<'_>) -> bool {
     let records = oracle::read(deployment);
     let published: BTreeSet<&str> = records
         .iter()
         .filter_map(|record| record.header("id"))
         .collect();
-    let query = "select id::text, aggregateid::text, xmin::text from outbox";
-    let mut transactions: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let query = "select id::text, aggregateid::text, xmin::text::bigint from outbox";
+    let mut keys: BTreeMap<String, Transactions> = BTreeMap::new();
     for row in deployment.client.query(query, &[]).unwrap() {
-        if !published.contains(row.get::<_, &str>(0)) {
-            transactions
-                .entry(row.get(1))
-                .or_default()
-                .insert(row.get(2));
+        let of_key = keys.entry(row.get(1)).or_default();
+        if published.contains(row.get::<_, &str>(0)) {
+            of_key.published.insert(row.get(2));
+        } else {
+            of_key.missing.insert(row.get(2));
         }
     }
-    transactions.values().any(|of_key| of_key.len() > 1)
+    keys.values().any(|of_key| {
+        let may_be_overtaken =
+            !of_key.missing.is_empty() && of_key.missing.first() < of_key.published.last();
+        may_be_overtaken || (of_key.missing.len() > 1 && !deployment.plan.tracks_commits)
+    })
 }
