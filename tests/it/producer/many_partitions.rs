@@ -4,11 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::connector::write_files;
 use crate::support::gateway::produce::{
-    NOT_ENOUGH_REPLICAS, NOT_LEADER_OR_FOLLOWER, Outcome, Outcomes, ProduceFault,
-    REQUEST_TIMED_OUT, Selection,
+    NOT_LEADER_OR_FOLLOWER, Outcome, Outcomes, REQUEST_TIMED_OUT,
 };
 use crate::support::gateway::{self, Action, Gateway};
 use crate::support::{Connector, Record, Scene, Tail, Transport, Walpost, usage, wait};
@@ -72,12 +70,8 @@ impl Stage {
 
     fn assert_each_event_once_and_in_order(&mut self) {
         let records = self.records();
-        self.assert_once_and_in_order(&records);
-    }
-
-    fn assert_once_and_in_order(&self, records: &[Record]) {
         let mut next: HashMap<&str, i64> = HashMap::new();
-        for record in records {
+        for record in &records {
             let expected = next.entry(record.key_text()).or_default();
             assert_eq!(record.json()["n"], *expected, "key {}", record.key_text());
             *expected += 1;
@@ -174,36 +168,6 @@ fn a_connection_limit_only_keeps_the_pool_small() {
     });
     stage.write_until_logged("cannot add a Kafka client");
     stage.assert_each_event_once_and_in_order();
-}
-
-#[test]
-fn keys_move_to_an_added_partition_only_after_their_earlier_events() {
-    for transport in [Transport::Librdkafka, Transport::Batching] {
-        let mut stage = Stage::start(1, |connector| connector.transport(transport));
-        stage.walpost.allow_codes(KAFKA_OUTAGE);
-        let topic = stage.scene.topic("order");
-        let always = Selection::Random(100, fastrand::Rng::new());
-        let fault = ProduceFault::new(&topic, always, Outcome::Reject(NOT_ENOUGH_REPLICAS));
-        let rejected = stage.gateway.inject(fault.in_partition(0));
-        stage.write();
-        wait::until("the first events wait", wait::SOON, || rejected.count() > 0);
-
-        stage.scene.kafka.grow_topic(&topic, 2);
-        wait::until("the topic has grown", wait::SOON, || {
-            stage.scene.kafka.topics()[&topic] == 2
-        });
-        wait::throughout("the later events wait too", Duration::from_secs(1), || {
-            stage.write();
-            stage.scene.records("order").is_empty()
-        });
-        assert!(stage.scene.records("order").is_empty());
-        stage.gateway.set(|_| Action::Forward);
-
-        let mut records = stage.records();
-        assert!(records.iter().any(|record| record.partition == 1));
-        records.sort_by_key(|record| (record.partition, record.kafka_offset));
-        stage.assert_once_and_in_order(&records);
-    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ pub(crate) mod batching;
 mod batching_faults;
 pub(crate) mod exactly_once;
 mod fallback;
+mod growth;
 mod late_commit;
 mod many_partitions;
 mod partitioners;
