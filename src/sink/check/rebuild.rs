@@ -1,49 +1,24 @@
 //! Why applying a sink's topics again would not rebuild its read model.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::BuildHasher as _;
-use std::ops::ControlFlow;
-
-use foldhash::quality::FixedState;
-use rdkafka::Message as _;
-use tokio_util::sync::CancellationToken;
+use std::collections::BTreeSet;
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::config::{SinkConnector, Versions};
-use crate::kafka::{Inspector, Offsets, scan_ranges};
-use crate::sink::consume::group::settings;
+use crate::kafka::Inspector;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::position::resume::resets_to;
 use crate::sink::position::store::StoredOffsets;
-use crate::sink::position::{PartitionLog, TopicPartition};
 
-/// How many of the topics' first records are searched for a key that has changed its partition.
-const SAMPLED_RECORDS: usize = 500_000;
-
-/// Warns of each topic that may have lost records or their order.
+/// Warns of each topic that may have lost records.
 pub(in crate::sink) async fn warnings(
     sink: &SinkConnector,
     stored: &StoredOffsets,
 ) -> Result<Vec<Diagnostic>, Failure> {
-    let lookup = |offset_client: &OffsetClient, sink: &SinkConnector| {
-        let logs = offset_client.all_logs(sink)?;
-        Ok((topics_with_moved_keys(sink, &logs), logs))
-    };
-    let (moved, logs) = OffsetClient::with_isolation(sink)?
-        .run_once(sink, lookup)
+    let logs = OffsetClient::with_isolation(sink)?
+        .run_once(sink, OffsetClient::all_logs)
         .await?;
-    let mut warnings = BTreeSet::new();
-    let moved = moved.unwrap_or_else(|failure| {
-        warnings.insert(format!(
-            "the order of the topics' keys was not checked: {failure}"
-        ));
-        BTreeSet::new()
-    });
     let mut of_topics = BTreeSet::new();
-    let incomplete = |topic: &str, reason: &str| {
-        format!("topic {topic:?} {reason}, so applying it again may give an incomplete read model")
-    };
     let existing: BTreeSet<&str> = logs.keys().map(|(topic, _)| topic.as_str()).collect();
     let deleted = stored
         .topics()
@@ -61,9 +36,6 @@ pub(in crate::sink) async fn warnings(
             }
         }
     }
-    if resets_to(sink, "latest") {
-        warnings.insert("with auto.offset.reset=latest, the next start skips every existing record; remove that property first".to_owned());
-    }
     for (topic_partition @ (topic, _), log) in &logs {
         // The reset is also the remedy for invalid rows.
         let row = stored.get(topic_partition).ok().flatten();
@@ -73,22 +45,18 @@ pub(in crate::sink) async fn warnings(
         if log.replaces(row.as_ref()) || row.is_some_and(|row| row.start.recreated) {
             of_topics.insert(incomplete(topic, "was recreated or replaced by a mirror"));
         }
-        if may_reorder(sink) && (moved.contains(topic) || stored.was_added(topic_partition, log)) {
-            of_topics.insert(format!(
-                "topic {topic:?} has gained partitions, so a key's events may be applied out of \
-                 order, unless you set tasks.max=1 or apply.versions"
-            ));
-        }
     }
-    let of_topics = of_topics.into_iter().map(with_remedy);
-    Ok(of_topics
-        .chain(warnings.into_iter().map(Diagnostic::new))
-        .collect())
+    let mut warnings: Vec<Diagnostic> = of_topics.into_iter().map(with_remedy).collect();
+    if resets_to(sink, "latest") {
+        warnings.push(Diagnostic::new(
+            "with auto.offset.reset=latest, the next start skips every existing record; remove that property first",
+        ));
+    }
+    Ok(warnings)
 }
 
-/// One task merges the backlog that it finds after a reset.
-fn may_reorder(sink: &SinkConnector) -> bool {
-    sink.tasks > 1 && sink.versions == Versions::None
+fn incomplete(topic: &str, reason: &str) -> String {
+    format!("topic {topic:?} {reason}, so applying it again may give an incomplete read model")
 }
 
 /// The sink does not know the file of its reconciliation, so the command has a placeholder.
@@ -100,44 +68,4 @@ fn with_remedy(summary: String) -> Diagnostic {
         )
         .manual(),
     )
-}
-
-/// The topics that have a key in two partitions. Blocks.
-fn topics_with_moved_keys(
-    sink: &SinkConnector,
-    logs: &BTreeMap<TopicPartition, PartitionLog>,
-) -> Result<BTreeSet<String>, Failure> {
-    let mut starts = Offsets::new();
-    let mut ends = Offsets::new();
-    let each = (SAMPLED_RECORDS / logs.len().max(1)) as i64;
-    let sampled = logs
-        .iter()
-        .filter(|(_, log)| log.partitions > 1 && may_reorder(sink));
-    for (topic_partition, log) in sampled {
-        starts.insert(topic_partition.clone(), log.first);
-        ends.insert(topic_partition.clone(), log.end.min(log.first + each));
-    }
-    let mut partitions = HashMap::new();
-    let mut moved = BTreeSet::new();
-    let settings = settings(sink, "search")?;
-    let never = CancellationToken::new();
-    scan_ranges(
-        &settings,
-        (&starts, &ends),
-        "read the topics",
-        &never,
-        |record| {
-            let key = record
-                .key()
-                .map(|key| FixedState::default().hash_one((record.topic(), key)));
-            if key.is_some_and(|key| {
-                *partitions.entry(key).or_insert(record.partition()) != record.partition()
-            }) {
-                moved.insert(record.topic().to_owned());
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        },
-    )?;
-    Ok(moved)
 }

@@ -186,8 +186,9 @@ impl<'g> Assignment<'g> {
 
     /// The active partitions of `topic`.
     pub(in crate::sink) fn heads(&self, topic: &str) -> Vec<PartitionHead> {
-        self.active()
-            .filter(|(topic_partition, _)| topic_partition.0 == topic)
+        self.partitions
+            .range((topic.to_owned(), 0)..=(topic.to_owned(), i32::MAX))
+            .filter_map(|(topic_partition, active)| Some((topic_partition, active.as_ref()?)))
             .map(|(topic_partition, active)| PartitionHead {
                 topic_partition: topic_partition.clone(),
                 position: active.checkpoint.position,

@@ -28,7 +28,8 @@ use crate::sink::consume::event::wrapping_of;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::position::store::{OffsetChanges, StoredOffsets};
 use crate::sink::position::{PartitionLog, TopicId, TopicPartition};
-use backlog::TopicBacklog;
+use backlog::{TopicBacklog, TopicLogs};
+use window::Window;
 
 /// For how long a producer may use the old partition count. Kafka's clients refresh it every five minutes.
 const PRODUCER_DELAY_MS: i64 = 6 * 60 * 1000;
@@ -49,9 +50,18 @@ struct PendingMerge {
     until_ms: i64,
     /// The end offset of each partition after that time. The merge ends when all are reached.
     ends: Option<Vec<i64>>,
-    /// See [`Growth::of_first_backlog`].
+    /// See [`MergeCause::FirstBacklog`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     first_backlog: bool,
+}
+
+/// Why a topic's keys may have moved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MergeCause {
+    AddedPartitions,
+    /// The topic may have grown before the sink first read it, from an unknown count.
+    FirstBacklog,
+    KeyFormat,
 }
 
 /// A topic whose merge is pending.
@@ -61,14 +71,14 @@ pub(super) struct GrownTopic {
     pub(super) id: TopicId,
     pub(super) old_partitions: usize,
     pub(super) partitions: usize,
-    /// The topic may have grown before the sink first read it, from an unknown count.
-    pub(super) is_first_backlog: bool,
+    pub(super) cause: MergeCause,
 }
 
 impl GrownTopic {
-    /// Otherwise no growth is known: the backlog is the sink's first, or the format of its keys has changed.
-    pub(super) fn has_grown(&self) -> bool {
-        self.partitions > self.old_partitions
+    pub(super) fn topic_partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        (0..)
+            .take(self.partitions)
+            .map(|number| (self.name.clone(), number))
     }
 
     /// The offset before which the database has applied a partition's records.
@@ -153,29 +163,36 @@ impl Growth {
         }))
     }
 
-    /// The write that stores this growth; `None` if `stored` has it already.
-    pub(super) fn changes(
+    /// Adds the write that stores this growth. Returns `false` if `stored` has it already.
+    pub(super) fn add_to(
         &self,
+        changes: &mut OffsetChanges,
         stored: &StoredOffsets,
         topic: &str,
         id: TopicId,
-    ) -> Option<OffsetChanges> {
-        if Self::stored(stored, topic, id).as_ref() == Some(self) {
-            return None;
+    ) -> bool {
+        let is_new = Self::stored(stored, topic, id).as_ref() != Some(self);
+        if is_new {
+            changes.set_growth(stored, topic, id, serde_json::json!(self).to_string());
         }
-        let mut changes = OffsetChanges::default();
-        changes.set_growth(stored, topic, id, serde_json::json!(self).to_string());
-        Some(changes)
+        is_new
     }
 
     pub(super) fn pending(&self, topic: &str, id: TopicId) -> Option<GrownTopic> {
         let merge = self.merge.as_ref()?;
+        let cause = if self.partitions > merge.old_partitions {
+            MergeCause::AddedPartitions
+        } else if merge.first_backlog {
+            MergeCause::FirstBacklog
+        } else {
+            MergeCause::KeyFormat
+        };
         Some(GrownTopic {
             name: topic.to_owned(),
             id,
             old_partitions: merge.old_partitions,
             partitions: self.partitions,
-            is_first_backlog: merge.first_backlog,
+            cause,
         })
     }
 
@@ -245,25 +262,28 @@ pub(super) async fn check_tasks(
         return Ok(());
     }
     let stored = StoredOffsets::read(db, sink).await?;
-    let lookup = move |client: &OffsetClient, sink: &SinkConnector| {
-        let logs = client.all_logs(sink)?;
-        let key_wrapping = wrapping_of(&sink.converters.key);
-        for (name, log) in by_topic(&logs) {
-            let growth = Growth::current(&stored, name, log, key_wrapping, now_ms());
-            let pending = growth.and_then(|growth| growth.pending(name, log.topic_id));
-            let Some(topic) = pending.filter(GrownTopic::has_grown) else {
-                continue;
-            };
-            let backlog = TopicBacklog::look_up(client, &stored, &topic)?;
-            if (backlog.is_large() && backlog.has_unread_added_partition())
-                || backlog.read(sink, &cancel)?.has_moved_keys()
-            {
-                return Err(needs_one_task(&topic));
+    OffsetClient::new(sink)?
+        .run_once(sink, move |client, sink| {
+            let key_wrapping = wrapping_of(&sink.converters.key);
+            for (name, log) in by_topic(&client.all_logs(sink)?) {
+                let Some(topic) = Growth::current(&stored, name, log, key_wrapping, now_ms())
+                    .and_then(|growth| growth.pending(name, log.topic_id))
+                    .filter(|topic| topic.cause == MergeCause::AddedPartitions)
+                else {
+                    continue;
+                };
+                let backlog = TopicLogs::look_up(client, &[&topic])?.backlog(&stored, &topic)?;
+                if (backlog.is_large() && backlog.has_unread_added_partition())
+                    || backlog::read(&[backlog], sink, &cancel)?
+                        .iter()
+                        .any(Window::has_moved_keys)
+                {
+                    return Err(needs_one_task(&topic));
+                }
             }
-        }
-        Ok(())
-    };
-    OffsetClient::new(sink)?.run_once(sink, lookup).await
+            Ok(())
+        })
+        .await
 }
 
 #[cfg(test)]

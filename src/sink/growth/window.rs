@@ -24,8 +24,11 @@ pub(super) struct ScannedPartition {
 }
 
 impl ScannedPartition {
-    /// Takes the records from `index` on for those that were written after a growth.
-    pub(super) fn set_growth_at(&mut self, index: usize) {
+    /// Corrects records that were compared with the current partition count, because the old one is unknown. Those up
+    /// to the last misplaced one precede a growth. Returns whether there is such a record.
+    pub(super) fn locate_growth(&mut self) -> bool {
+        let last_misplaced = self.records.iter().rposition(|record| record.seems_moved);
+        let index = last_misplaced.map_or(0, |last| last + 1);
         for (place, record) in self.records.iter_mut().enumerate() {
             record.seems_moved = place >= index;
         }
@@ -37,6 +40,7 @@ impl ScannedPartition {
         {
             self.records.truncate(index);
         }
+        last_misplaced.is_some()
     }
 }
 
@@ -120,6 +124,19 @@ impl Window {
         Self {
             partitions,
             has_moved_keys,
+        }
+    }
+
+    /// A window that holds nothing back, and is never used up.
+    pub(super) fn unlimited(partitions: usize) -> Self {
+        let partitions = (0..partitions).map(|_| PartitionWindow {
+            applied: 0,
+            end: i64::MAX,
+            waits: VecDeque::new(),
+        });
+        Self {
+            partitions: partitions.collect(),
+            has_moved_keys: false,
         }
     }
 
@@ -245,11 +262,7 @@ mod tests {
                 let mut scanned = Vec::new();
                 for (log, start) in logs.iter().zip(next) {
                     let mut partition = scan(log, start, most);
-                    let last = partition
-                        .records
-                        .iter()
-                        .rposition(|record| record.seems_moved);
-                    partition.set_growth_at(last.map_or(0, |index| index + 1));
+                    partition.locate_growth();
                     scanned.push(partition);
                 }
                 let mut window = Window::new(&scanned);

@@ -5,30 +5,24 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-use super::{Interval, Task};
+use super::Task;
 use crate::common::error::Failure;
+use crate::config::Versions;
 use crate::sink::apply::foreign_keys::{Violation, token};
 use crate::sink::consume::assignment::{Assignment, PartitionHead};
 use crate::sink::consume::event::wrapping_of;
-use crate::sink::growth::backlog::TopicBacklog;
+use crate::sink::growth::backlog::{self, SCAN_RECORDS, TopicBacklog, TopicLogs};
 use crate::sink::growth::window::Window;
-use crate::sink::growth::{self, GrownTopic, Growth};
+use crate::sink::growth::{self, GrownTopic, Growth, MergeCause};
 use crate::sink::position::store::{OffsetChanges, StoredOffsets};
 use crate::sink::position::{PartitionLog, TopicId, TopicPartition};
 
 /// Between two scans, each of which opens its own connections.
 const MIN_SCAN_PAUSE: Duration = Duration::from_millis(500);
 
-/// No further scan begins in a step after this time. A task with many new topics would otherwise not poll for so
-/// long that it leaves its consumer group.
-const SCAN_TIME_PER_STEP: Duration = Duration::from_secs(1);
-
 /// A window that holds records back is replaced after this many pauses, even if it is not used up. A partition may
 /// be blocked, and another task's window may order records differently if their timestamps do not ascend.
 const PAUSES_PER_WINDOW: u32 = 10;
-
-/// How often a waiting task reads the offsets of the other tasks.
-const OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The timestamp that a waiting partition announces, so that it never counts as the oldest violation.
 const NO_VIOLATION_MS: i64 = i64::MAX;
@@ -44,7 +38,8 @@ pub(super) struct Merge {
     is_late: bool,
     /// When the last scan ended, and the pause that follows it.
     last_scan: Option<(Instant, Duration)>,
-    offsets_timer: Interval,
+    /// The last scan has failed, which may have been the fault of another topic in it.
+    is_scanned_alone: bool,
 }
 
 impl Merge {
@@ -55,7 +50,7 @@ impl Merge {
             follows_downtime,
             is_late: true,
             last_scan: None,
-            offsets_timer: Interval::new(OFFSETS_INTERVAL),
+            is_scanned_alone: false,
         }
     }
 
@@ -92,22 +87,20 @@ fn is_waiting(window: &Window, head: &PartitionHead) -> bool {
 }
 
 fn log_merge(topic: &GrownTopic) {
-    if topic.has_grown() {
-        info!(
+    match topic.cause {
+        MergeCause::AddedPartitions => info!(
             topic = topic.name,
             partitions = topic.partitions,
             "the topic has gained partitions; merging them by timestamp"
-        );
-    } else if topic.is_first_backlog {
-        info!(
+        ),
+        MergeCause::FirstBacklog => info!(
             topic = topic.name,
             "the topic is new to the sink; merging the backlog of its partitions by timestamp"
-        );
-    } else {
-        info!(
+        ),
+        MergeCause::KeyFormat => info!(
             topic = topic.name,
             "key.converter has changed; merging the topic's partitions by timestamp"
-        );
+        ),
     }
 }
 
@@ -120,25 +113,31 @@ impl Task {
         stored: &StoredOffsets,
         logs: &BTreeMap<TopicPartition, PartitionLog>,
     ) -> Result<bool, Failure> {
-        let key_wrapping = wrapping_of(&self.context.sink.converters.key);
+        let sink = &self.context.sink;
+        let key_wrapping = wrapping_of(&sink.converters.key);
+        let mut changes = OffsetChanges::default();
+        let mut begun = Vec::new();
+        let mut topics = Vec::new();
         for (name, log) in growth::by_topic(logs) {
-            let mut pending = None;
             let mut growth = Growth::current(stored, name, log, key_wrapping, growth::now_ms());
-            // Several tasks would wait for each other, also in the many topics that have never grown.
-            if growth.is_none() && self.context.sink.tasks == 1 {
+            // Versions order the events too, and need no task to wait for another.
+            if growth.is_none() && (sink.tasks == 1 || sink.versions == Versions::None) {
                 growth = Growth::of_first_backlog(stored, name, logs)?;
             }
-            if let Some(growth) = growth {
-                pending = growth.pending(name, log.topic_id);
-                if let Some(changes) = growth.changes(stored, name, log.topic_id) {
-                    if !self.block_on(self.read_model()?.store(&changes))? {
-                        return Ok(false);
-                    }
-                    if let Some(topic) = &pending {
-                        log_merge(topic);
-                    }
-                }
+            let pending = growth
+                .as_ref()
+                .and_then(|growth| growth.pending(name, log.topic_id));
+            if growth.is_some_and(|growth| growth.add_to(&mut changes, stored, name, log.topic_id))
+            {
+                begun.extend(pending.clone());
             }
+            topics.push((name, log, pending));
+        }
+        if !begun.is_empty() && !self.block_on(self.read_model()?.store(&changes))? {
+            return Ok(false);
+        }
+        begun.iter().for_each(log_merge);
+        for (name, log, pending) in topics {
             assignment
                 .partition_counts
                 .insert(name.to_owned(), log.partitions);
@@ -176,82 +175,114 @@ impl Task {
             let is_joined = assignment.group.state().is_joined;
             self.is_starting = !is_joined || !assignment.unresolved().is_empty();
         }
-        let scans_until = Instant::now() + SCAN_TIME_PER_STEP;
         let mut merges = std::mem::take(&mut self.merges);
-        let outcome = merges
-            .values_mut()
-            .try_for_each(|merge| self.limit_topic(assignment, merge, scans_until));
+        let outcome = self.update_windows(assignment, &mut merges);
         self.merges = merges;
+        for (name, merge) in &self.merges {
+            for head in assignment.heads(name) {
+                let limit = merge
+                    .window
+                    .as_ref()
+                    .map_or(0, |window| window.limit(head.topic_partition.1));
+                assignment.set_limit(&head.topic_partition, Some(limit));
+            }
+        }
         outcome
     }
 
-    fn limit_topic(
+    fn update_windows(
         &mut self,
-        assignment: &mut Assignment<'_>,
-        merge: &mut Merge,
-        scans_until: Instant,
+        assignment: &Assignment<'_>,
+        merges: &mut BTreeMap<String, Merge>,
     ) -> Result<(), Failure> {
-        let heads = assignment.heads(&merge.topic.name);
-        if heads.is_empty() {
+        let mut stored = None;
+        let mut due = Vec::new();
+        for merge in merges.values_mut() {
+            let heads = assignment.heads(&merge.topic.name);
+            if let Some(window) = &mut merge.window {
+                window.advance(
+                    heads
+                        .iter()
+                        .map(|head| (head.topic_partition.1, head.position.next)),
+                );
+                if heads.iter().any(|head| is_waiting(window, head)) {
+                    if stored.is_none() && self.merge_timer.is_due() {
+                        stored = Some(self.read_offsets()?);
+                    }
+                    if let Some(stored) = &stored {
+                        self.follow_other_tasks(stored, &merge.topic, window, &heads)?;
+                    }
+                }
+            }
+            if !heads.is_empty() && merge.needs_scan(&heads) {
+                due.push(merge);
+            }
+        }
+        if due.is_empty() {
             return Ok(());
         }
-        if let Some(window) = &mut merge.window {
-            window.advance(
-                heads
-                    .iter()
-                    .map(|head| (head.topic_partition.1, head.position.next)),
-            );
-            if heads.iter().any(|head| is_waiting(window, head)) && merge.offsets_timer.is_due() {
-                self.follow_other_tasks(&merge.topic, window, &heads)?;
+        self.report_now(assignment);
+        self.scan_backlogs(due)
+    }
+
+    /// Reads the next windows of as many topics as fit into one scan. The others follow in later steps, so that the
+    /// task keeps polling. Fails if several tasks share a backlog.
+    fn scan_backlogs(&mut self, mut due: Vec<&mut Merge>) -> Result<(), Failure> {
+        let began = Instant::now();
+        due.sort_by_key(|merge| merge.last_scan);
+        let stored = self.read_offsets()?;
+        let topics: Vec<&GrownTopic> = due.iter().map(|merge| &merge.topic).collect();
+        let found = self.look_up_backlogs(&stored, &topics)?;
+        let mut room = SCAN_RECORDS;
+        let mut merges = Vec::new();
+        let mut backlogs = Vec::new();
+        for (merge, backlog) in due.into_iter().zip(found) {
+            let Some(backlog) = backlog else {
+                merge.last_scan = Some((Instant::now(), MIN_SCAN_PAUSE));
+                continue;
+            };
+            merge.is_late &= backlog.is_large();
+            if self.may_stop(merge) && merge.is_late && backlog.has_unread_added_partition() {
+                return Err(growth::needs_one_task(&merge.topic));
+            }
+            let size = if merge.is_scanned_alone {
+                SCAN_RECORDS
+            } else {
+                backlog.size().clamp(1, SCAN_RECORDS)
+            };
+            if size <= room {
+                room -= size;
+                merges.push(merge);
+                backlogs.push(backlog);
             }
         }
-        if Instant::now() < scans_until && merge.needs_scan(&heads) {
-            let began = Instant::now();
-            let scanned = self.scan_backlog(assignment, merge)?;
-            let mut pause = MIN_SCAN_PAUSE;
-            if scanned.is_some() {
-                pause = pause.max(began.elapsed());
-                merge.window = scanned;
-            }
-            merge.last_scan = Some((Instant::now(), pause));
+        if backlogs.is_empty() {
+            return Ok(());
         }
-        for head in &heads {
-            let limit = merge
-                .window
-                .as_ref()
-                .map_or(0, |window| window.limit(head.topic_partition.1));
-            assignment.set_limit(&head.topic_partition, Some(limit));
+        let read = backlog::read(&backlogs, &self.context.sink, &self.context.control.stop);
+        let Some(windows) = self.none_if_unavailable(read)? else {
+            for merge in merges {
+                merge.is_scanned_alone = true;
+                merge.last_scan = Some((Instant::now(), MIN_SCAN_PAUSE));
+            }
+            return Ok(());
+        };
+        for (merge, window) in merges.into_iter().zip(windows) {
+            if self.may_stop(merge) && merge.follows_downtime && window.has_moved_keys() {
+                return Err(growth::needs_one_task(&merge.topic));
+            }
+            merge.window = Some(window);
+            merge.follows_downtime = false;
+            merge.is_scanned_alone = false;
+            merge.last_scan = Some((Instant::now(), MIN_SCAN_PAUSE.max(began.elapsed())));
         }
         Ok(())
     }
 
-    /// Reads the next window; `None` if Kafka is unavailable. Fails if several tasks share a backlog.
-    fn scan_backlog(
-        &mut self,
-        assignment: &Assignment<'_>,
-        merge: &mut Merge,
-    ) -> Result<Option<Window>, Failure> {
-        self.report_now(assignment);
-        let stored = self.read_offsets()?;
-        let Some(backlog) = self.look_up_backlog(&stored, &merge.topic)? else {
-            return Ok(None);
-        };
+    fn may_stop(&self, merge: &Merge) -> bool {
         let sink = &self.context.sink;
-        let may_stop =
-            merge.topic.has_grown() && growth::stops_at_backlog(sink.tasks, sink.versions);
-        merge.is_late &= backlog.is_large();
-        if may_stop && merge.is_late && backlog.has_unread_added_partition() {
-            return Err(growth::needs_one_task(&merge.topic));
-        }
-        let read = backlog.read(sink, &self.context.control.stop);
-        let Some(window) = self.none_if_unavailable(read)? else {
-            return Ok(None);
-        };
-        if may_stop && merge.follows_downtime && window.has_moved_keys() {
-            return Err(growth::needs_one_task(&merge.topic));
-        }
-        merge.follows_downtime = false;
-        Ok(Some(window))
+        merge.topic.cause == MergeCause::AddedPartitions
+            && growth::stops_at_backlog(sink.tasks, sink.versions)
     }
 
     fn read_offsets(&mut self) -> Result<StoredOffsets, Failure> {
@@ -262,18 +293,26 @@ impl Task {
         ))
     }
 
-    fn look_up_backlog(
+    /// The backlog of each topic; `None` if it is unavailable.
+    fn look_up_backlogs(
         &mut self,
         stored: &StoredOffsets,
-        topic: &GrownTopic,
-    ) -> Result<Option<TopicBacklog>, Failure> {
-        let backlog = self
+        topics: &[&GrownTopic],
+    ) -> Result<Vec<Option<TopicBacklog>>, Failure> {
+        let logs = self
             .context
             .offset_client
             .with(&self.context.sink, |client| {
-                TopicBacklog::look_up(client, stored, topic)
+                TopicLogs::look_up(client, topics)
             });
-        self.none_if_unavailable(backlog)
+        let logs = self.none_if_unavailable(logs)?;
+        topics
+            .iter()
+            .map(|topic| match &logs {
+                Some(logs) => self.none_if_unavailable(logs.backlog(stored, topic)),
+                None => Ok(None),
+            })
+            .collect()
     }
 
     /// Releases the records whose predecessors another task has applied.
@@ -281,18 +320,19 @@ impl Task {
     /// A record that violates a foreign key is rejected only once every other partition is done or blocked. A
     /// partition that may be waiting for such a record therefore announces itself as blocked too.
     fn follow_other_tasks(
-        &mut self,
+        &self,
+        stored: &StoredOffsets,
         topic: &GrownTopic,
         window: &mut Window,
         heads: &[PartitionHead],
     ) -> Result<(), Failure> {
-        let stored = self.read_offsets()?;
         let mut offsets = Vec::new();
         let mut has_violation = false;
-        for number in (0..).take(topic.partitions) {
-            offsets.push((number, topic.stored_offset(&stored, number)?));
+        for topic_partition in topic.topic_partitions() {
+            let number = topic_partition.1;
+            offsets.push((number, topic.stored_offset(stored, number)?));
             has_violation |= stored
-                .violation(&(topic.name.clone(), number))
+                .violation(&topic_partition)
                 .is_some_and(|violation| violation.time_ms != NO_VIOLATION_MS);
         }
         window.advance(offsets);
@@ -322,6 +362,7 @@ impl Task {
             .checkpoints()
             .map(|((name, _), checkpoint)| (name.clone(), checkpoint.position.topic_id))
             .collect();
+        let mut ending = Vec::new();
         for (name, id) in topics {
             let growth = Growth::stored(stored, &name, id);
             let pending = growth.as_ref().and_then(|growth| growth.pending(&name, id));
@@ -336,16 +377,27 @@ impl Task {
                     "the merge of the topic's partitions has ended"
                 );
                 self.leave_merge(assignment, &name);
-            } else if let (Some(mut growth), Some(topic)) = (growth, pending)
+            } else if let (Some(growth), Some(topic)) = (growth, pending)
                 && growth.is_known_to_producers(growth::now_ms())
-                && let Some(backlog) = self.look_up_backlog(stored, &topic)?
             {
-                growth.advance(&backlog);
-                if let Some(changes) = growth.changes(stored, &name, id) {
-                    // A conflict means that another task was first.
-                    self.block_on(self.read_model()?.store(&changes))?;
-                }
+                ending.push((growth, topic));
             }
+        }
+        if ending.is_empty() {
+            return Ok(());
+        }
+        let topics: Vec<&GrownTopic> = ending.iter().map(|(_, topic)| topic).collect();
+        let backlogs = self.look_up_backlogs(stored, &topics)?;
+        let mut changes = OffsetChanges::default();
+        let mut has_changed = false;
+        for ((mut growth, topic), backlog) in ending.into_iter().zip(backlogs) {
+            let Some(backlog) = backlog else { continue };
+            growth.advance(&backlog);
+            has_changed |= growth.add_to(&mut changes, stored, &topic.name, topic.id);
+        }
+        if has_changed {
+            // A conflict means that another task was first.
+            self.block_on(self.read_model()?.store(&changes))?;
         }
         Ok(())
     }

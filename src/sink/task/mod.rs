@@ -101,6 +101,8 @@ pub(super) struct Task {
     check_timer: Interval,
     report_timer: Interval,
     catalog_timer: Interval,
+    /// When a task that waits in a merge reads the offsets of the other tasks.
+    merge_timer: Interval,
 }
 
 impl Task {
@@ -135,6 +137,7 @@ impl Task {
             check_timer: Interval::new(Duration::from_secs(2)),
             report_timer: Interval::new(POLL_TIMEOUT),
             catalog_timer: Interval::new(Duration::from_secs(10)),
+            merge_timer: Interval::new(Duration::from_millis(100)),
         })
     }
 

@@ -1,11 +1,17 @@
 //! A topic gains partitions, which moves keys to the new partitions and between the old ones. Quotes move keys too.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
+use rdkafka::ClientConfig;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+
 use crate::changes::JSON_CONVERTER;
-use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
+use crate::sink::{EFFECT, UNTYPED_EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
+use crate::support::gateway::{API_VERSIONS, Action, Gateway};
 use crate::support::{Scene, Walpost, wait};
 
 /// Counts the effects that came after a later event of their key.
@@ -82,11 +88,104 @@ fn several_tasks_ask_for_one_which_merges_the_backlog() {
         .says(&["from 6 to 7 partitions"]);
 
     // A new sink knows of no growth, and merges the backlog that it finds.
-    scene.sql("truncate inbox, effect");
-    let added = one.named(&format!("{}-added", scene.name));
-    let mut walpost = Walpost::start(&worker, &[&added]);
-    expect_effects(&mut scene, 1800);
+    for (name, connector) in [("one", one), ("several", several)] {
+        scene.sql("truncate inbox, effect");
+        let added = connector.named(&format!("{}-{name}", scene.name));
+        let mut walpost = Walpost::start(&worker, &[&added]);
+        expect_effects(&mut scene, 1800);
+        assert_eq!(scene.number(OVERTAKEN), Some(0), "{name}");
+        walpost.stop();
+    }
+}
+
+/// Each topic has ten events of one key in its second partition, and then ten in its first.
+#[test]
+fn a_first_start_merges_many_topics_with_one_client() {
+    let mut scene = scene("many");
+    let topics: Vec<(String, i32)> = (0..100)
+        .map(|number| (scene.topic(&format!("loan{number}")), 2))
+        .collect();
+    scene.kafka.create_topics(&topics, &[]);
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", scene.kafka.bootstrap())
+        .set("max.in.flight.requests.per.connection", "1")
+        .create()
+        .unwrap();
+    let began_ms = rdkafka::Timestamp::now().to_millis().unwrap();
+    for (number, (topic, _)) in (0..).zip(&topics) {
+        for place in 0..20 {
+            let id = format!("E{}", number * 20 + place);
+            let headers = OwnedHeaders::new().insert(Header {
+                key: "id",
+                value: Some(&id),
+            });
+            let record = BaseRecord::to(topic)
+                .partition(i32::from(place < 10))
+                .timestamp(began_ms + place)
+                .key(topic.as_str())
+                .payload("{}")
+                .headers(headers);
+            producer.send(record).unwrap();
+        }
+    }
+    producer.flush(wait::SOON).unwrap();
+
+    let gateway = Gateway::to(&scene.kafka);
+    let (connected, connections) = mpsc::channel();
+    gateway.set(move |request| {
+        if request.api() == API_VERSIONS && request.contains("-view-search") {
+            let _ = connected.send(());
+        }
+        Action::Forward
+    });
+    let worker = scene
+        .worker()
+        .set("bootstrap.servers", &gateway.bootstrap());
+    let names: Vec<&str> = topics.iter().map(|(name, _)| name.as_str()).collect();
+    let connector = sink(&scene, UNTYPED_EFFECT).set("topics", &names.join(","));
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    expect_effects(&mut scene, 2000);
+    let connections = connections.try_iter().count();
+    println!(
+        "{:?}, {:?} of CPU time, {connections} connections for scans",
+        walpost.started().elapsed(),
+        walpost.cpu_time()
+    );
     assert_eq!(scene.number(OVERTAKEN), Some(0));
+    assert!(connections < 20, "{connections} connections for scans");
+    walpost.stop();
+}
+
+#[test]
+fn only_the_keys_behind_an_open_transaction_wait_for_it_at_a_first_start() {
+    let mut scene = scene("hidden");
+    let (writer, topic) = (Writer::new(&scene, 2), scene.topic("loan"));
+    let other: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", scene.kafka.bootstrap())
+        .set("transactional.id", &scene.name)
+        .set("transaction.timeout.ms", "300000")
+        .create()
+        .unwrap();
+    other.init_transactions(wait::SOON).unwrap();
+    other.begin_transaction().unwrap();
+    let aborted = BaseRecord::to(&topic).partition(0).key("L").payload("{}");
+    other.send(aborted).unwrap();
+    other.flush(wait::SOON).unwrap();
+    writer.raw(&[("id", b"E1")], |record| record.partition(0));
+    writer.raw(&[("id", b"E2")], |record| record.partition(1).key("free"));
+    writer.raw(&[("id", b"E3")], |record| record.partition(1));
+
+    let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, EFFECT)]);
+    expect_effects(&mut scene, 1);
+    wait::throughout("the moved key waits", Duration::from_secs(1), || {
+        scene.number("select count(*) from effect") == Some(1)
+    });
+    walpost.stop();
+    let mut walpost = walpost.again().allowing_codes(&["kafka_transaction_open"]);
+    other.abort_transaction(wait::SOON).unwrap();
+    expect_effects(&mut scene, 3);
+    assert_eq!(scene.number(OVERTAKEN), Some(0));
+    walpost.wait_log("the merge of the topic's partitions has ended");
     walpost.stop();
 }
 

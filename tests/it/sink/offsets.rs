@@ -80,26 +80,17 @@ fn a_read_model_is_built_again_from_the_log() {
 fn a_reset_warns_first_if_the_topic_cannot_rebuild_the_read_model() {
     let mut scene = scene("incomplete");
     let (topic, connector, worker) = (scene.topic("loan"), sink(&scene, EFFECT), scene.worker());
-    let several = connector.clone().set("tasks.max", "2");
-    let preview = || run_files(&["offsets", "reset", "--dry-run"], &worker, &[&several]).expect(0);
+    let preview =
+        || run_files(&["offsets", "reset", "--dry-run"], &worker, &[&connector]).expect(0);
     Writer::new(&scene, 1).events(1, 10);
     assert!(!preview().stdout.contains("warning"));
-    scene.kafka.grow_topic(&topic, 2);
-    wait::until("the partition exists", wait::SOON, || {
-        scene.kafka.topics()[&topic] == 2
-    });
-    Writer::to(&scene, "loan").events(11, 20);
     scene.kafka.delete_records(&topic, 0, 1);
     let mut walpost = Walpost::start(&worker, &[&connector]);
-    expect_effects(&mut scene, 19);
-    let warnings = [
-        "gained partitions",
-        "oldest records",
-        "reconcile --all --repair read",
-    ];
+    expect_effects(&mut scene, 9);
+    let warnings = ["oldest records", "reconcile --all --repair read"];
     preview().says(&warnings);
     walpost.stop();
-    assert_eq!(scene.number(crate::sink::INBOX_EVENTS), Some(19));
+    assert_eq!(scene.number(crate::sink::INBOX_EVENTS), Some(9));
     scene.kafka.delete_topic(&topic);
     preview().says(&["was deleted"]);
     scene

@@ -249,14 +249,9 @@ fn a_partition_behind_an_open_transaction_is_stalled_while_others_advance() {
     other.flush(wait::SOON).unwrap();
     writer.raw(&[], |record| record.partition(0));
     let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, EFFECT)]);
-    // A first backlog in both partitions would be merged, and so wait for the transaction as a whole.
-    let started = format!("select count(*) from inbox where event_id = '{topic}:1'");
-    wait::until("the partitions start", wait::SOON, || {
-        scene.number(&started) == Some(1)
-    });
     let mut written = 1;
     let reasons = wait::value("the stall shows", wait::SOON * 2, || {
-        writer.raw(&[], |record| record.partition(1));
+        writer.raw(&[], |record| record.partition(1).key("free"));
         written += 1;
         std::thread::sleep(wait::POLL * 30);
         Some(walpost.get("/health/ready").body)
