@@ -119,7 +119,10 @@ impl Hiding {
             if !self.warns {
                 unselected += ",public.[a-z]+_old_[0-9]+";
             }
-            let connector = connector.without("table.include.list");
+            // Staging tables and replaced ones come later, and only some modes have `migrations`.
+            let connector = connector
+                .without("table.include.list")
+                .set("column.rule.absent.list", &unselected);
             return connector.set("table.exclude.list", &unselected);
         }
         let mut selected = paths(&TABLES, "");

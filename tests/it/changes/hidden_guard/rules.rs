@@ -10,7 +10,7 @@ use crate::support::{Kafka, Postgres, Scene};
 fn a_misspelled_rule_stops_a_first_start_before_it_creates_anything() {
     let mut site = Site::new("misspelled");
     site.set(EXCLUDE_LIST, "public.item.snn");
-    let cause = "matches no column; the nearest name is public.item.ssn";
+    let cause = "matches no column (as schema.table.column); the nearest name is public.item.ssn";
     let checked = site.run(&["check"]).expect(2).says(&[cause]);
     let error = site.expect_failed_start(cause);
     assert_eq!(members(&mut site.scene), None);
@@ -65,7 +65,7 @@ fn an_entry_that_is_declared_absent_hides_its_future_column() {
     let mut site = Site::new("absent");
     site.set(EXCLUDE_LIST, "public.item.ssn,public.item.tax_id");
     let error = site.expect_failed_start("\"public.item.tax_id\" in column.exclude.list");
-    let line = alternative_in(&error);
+    let line = setting_in(&error);
     assert_eq!(line, "column.rule.absent.list=public.item.tax_id");
 
     site.paste(&line);
