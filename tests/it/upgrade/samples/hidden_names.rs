@@ -33,7 +33,10 @@ const PROPERTIES: [(&str, &str); 13] = [
     ("column.exclude.list", "public..*.secret,public.people.gone"),
     ("column.truncate.to.2.chars", "public.people.note"),
     ("column.rule.mismatch.accept.list", "public.people.added"),
-    ("column.rule.absent.list", "public.people.gone"),
+    (
+        "column.rule.absent.list",
+        "public.people.gone,public.vault_old",
+    ),
     ("message.key.columns", "public.keyed:id"),
     ("incremental.snapshot.chunk.size", "1"),
     ("transforms", "drop"),
