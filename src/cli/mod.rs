@@ -177,7 +177,7 @@ pub(crate) enum Command {
     /// runs the connectors in their config topic, and keeps running when they fail.
     #[command(after_help = EXIT_CODES)]
     Run {
-        /// Keep the process running after a gap or a poison event has stopped its last connector.
+        /// Keep the process running after a gap, a poison event or a hidden value has stopped its last connector.
         ///
         /// The process stays live and unready, and serves the status, the web UI and the metrics. The
         /// connector stays failed until you restart it or the process. At shutdown, the exit code is that of

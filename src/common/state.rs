@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::common::error::Class;
+use crate::common::log::LogCode;
 
 /// The state of a connector or task in the REST API, the status topic, the metrics and the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -47,6 +48,7 @@ pub(crate) enum RunState {
     Failed {
         /// The error's class.
         class: Class,
+        code: LogCode,
         /// The error and the remedy.
         error: String,
     },

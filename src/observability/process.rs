@@ -12,6 +12,7 @@ use super::status::actions::ActionLog;
 use super::status::role::SlotRole;
 use super::telemetry::{Reporter, Telemetry};
 use crate::common::error::Class;
+use crate::common::log::LogCode;
 
 /// The registry of this process's connectors, from which metrics, health checks and `/status` are
 /// derived. Clones share the registry.
@@ -102,14 +103,15 @@ impl Observability {
         })
     }
 
-    /// The class of the error that has stopped connector `name`. It is known before the connector's thread ends.
-    pub(crate) fn failure_class(&self, name: &str) -> Option<Class> {
+    /// The class and the code of the error that has stopped connector `name`. They are known before its thread ends.
+    pub(crate) fn failure(&self, name: &str) -> Option<(Class, LogCode)> {
         let reporters = self.connectors();
         let own = reporters
             .iter()
             .find(|reporter| reporter.about.name == name)?;
-        match own.board.lock().current_state() {
-            State::Stopped { class, .. } => *class,
+        let board = own.board.lock();
+        match board.current_state() {
+            State::Stopped { class, .. } => class.map(|class| (class, board.error_code)),
             _ => None,
         }
     }

@@ -87,8 +87,8 @@ impl Fleet {
         }
     }
 
-    /// Sets whether a connector that a gap or a poison event has stopped keeps the process alive, and
-    /// whether the slots of failed sources are measured. Call it before adding a connector.
+    /// Sets whether a connector that a gap, a poison event or a hidden value has stopped keeps the process
+    /// alive, and whether the slots of failed sources are measured. Call it before adding a connector.
     ///
     /// Such a connector outweighs another that fails differently. After an exit, a service manager
     /// would start both again, and that retry could pass a restore or repeat a snapshot.
@@ -245,9 +245,10 @@ impl Fleet {
     pub(crate) fn is_finishing(&self) -> bool {
         let is_shutting_down = self.stop.is_cancelled();
         self.members().iter().all(|member| {
-            let state = match self.observability.failure_class(&member.name) {
-                Some(class) if member.state.borrow().has_thread() => RunState::Failed {
+            let state = match self.observability.failure(&member.name) {
+                Some((class, code)) if member.state.borrow().has_thread() => RunState::Failed {
                     class,
+code,
                     error: String::new(),
                 },
                 _ => member.state.borrow().clone(),
@@ -287,7 +288,7 @@ impl RunState {
         match self {
             RunState::Running | RunState::Paused => false,
             RunState::Stopped => is_shutting_down,
-            RunState::Failed { class, .. } if keeps_running && awaits_operator(*class) => {
+            RunState::Failed { class, code, .. } if keeps_running && awaits_operator(*class, *code) => {
                 is_shutting_down
             }
             RunState::Failed { .. } | RunState::Finished => true,
@@ -302,9 +303,10 @@ impl RunState {
     }
 }
 
-/// Whether only an operator may restart a connector after a failure of this class.
-fn awaits_operator(class: Class) -> bool {
-    matches!(class, Class::Gap | Class::Poison)
+/// Whether only an operator may restart a connector after such a failure. A migration can cause a stop before a hidden
+/// value at any time, unlike other errors of the configuration.
+fn awaits_operator(class: Class, code: LogCode) -> bool {
+    matches!(class, Class::Gap | Class::Poison) || code == LogCode::ColumnRuleMismatch
 }
 
 /// Owns one connector's thread: executes lifecycle commands in order, and records how the thread
@@ -377,12 +379,13 @@ impl Supervisor {
                 outcome = ended(&mut self.thread) => {
                     self.thread = None;
                     if let Err(failure) = &outcome {
-                        self.on_failure(failure.class());
+                        self.on_failure(failure);
                     }
                     self.set_state(match outcome {
                         Ok(()) => RunState::Finished,
                         Err(failure) => RunState::Failed {
                             class: failure.class(),
+code: failure.code(),
                             error: failure.to_string(),
                         },
                     });
@@ -436,13 +439,13 @@ impl Supervisor {
         }
     }
 
-    fn on_failure(&mut self, class: Class) {
+    fn on_failure(&mut self, failure: &Failure) {
         if !self.keeps_running || self.stop.is_cancelled() {
             return;
         }
         let assignment = &self.assignment;
         let _span = assignment.span().entered();
-        if awaits_operator(class) {
+        if awaits_operator(failure.class(), failure.code()) {
             info!(
                 "the process keeps running (--keep-running); the connector stays failed until you \
                  restart it or the process"
@@ -661,15 +664,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_gap_or_a_poison_event_keeps_the_process_running_and_only_on_request() {
+    fn only_a_gap_a_poison_event_or_a_hidden_value_keeps_the_process_running_and_only_on_request() {
         for class in Class::ALL {
             let error = String::new();
-            let failed = RunState::Failed { class, error };
+            let code = LogCode::CauseUnknown;
+ let failed = RunState::Failed { class, code, error };
             let stays = [3, 4].contains(&failed.exit_code());
             assert_eq!(failed.allows_exit(false, true), !stays, "{class:?}");
             assert!(failed.allows_exit(true, true), "{class:?}");
             assert!(failed.allows_exit(false, false), "{class:?}");
         }
+        let hidden_value = RunState::Failed {
+            class: Class::Config,
+            code: LogCode::ColumnRuleMismatch,
+            error: String::new(),
+        };
+        assert!(!hidden_value.allows_exit(false, true));
+        assert!(hidden_value.allows_exit(false, false));
         assert!(RunState::Finished.allows_exit(false, true));
     }
 }
