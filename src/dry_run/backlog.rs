@@ -328,7 +328,11 @@ impl Scan {
         details: &Details<'_>,
     ) -> Result<Vec<Prediction>, Failure> {
         // The start has judged a snapshot's tables with the replica identities that it is going to set.
-        if !self.is_in_snapshot && !self.rehearsal.admits(&event, details)? {
+        if !self.is_in_snapshot
+            && !self
+                .rehearsal
+                .admits(&event, details, &mut self.router.record_builder)?
+        {
             return Ok(Vec::new());
         }
         if let Event::Relation(relation) = &event {

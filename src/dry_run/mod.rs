@@ -33,10 +33,11 @@ use crate::common::error::Failure;
 use crate::common::record::{Origin, Record, TableIndex, wall_clock_ms, wall_clock_us};
 use crate::config::SourceConnector;
 use crate::postgres::Session;
-use crate::records::{Conversion, Dropped, Item, Outcome, Poison, RecordBuilder};
+use crate::records::{Conversion, Dropped, Item, Outcome, Poison, RecordBuilder, route_table};
 use crate::registry::Resolver;
 use crate::source::ResolvedTable;
 use crate::source::row::{Boundary, Details, Event, Operation};
+use crate::source::tables::ColumnDecisions;
 use fingerprint::Time;
 use omitted::{OmittedRow, OmittedTables};
 
@@ -65,6 +66,7 @@ struct Router {
     publishes_changes: bool,
     wants_messages: bool,
     omitted: OmittedTables,
+    decisions: ColumnDecisions,
     /// Where BEGIN and END records would have gone so far.
     metadata_topic: Option<String>,
 }
@@ -85,6 +87,7 @@ impl Router {
             publishes_changes: connector.change_events.is_some(),
             wants_messages: connector.wants_messages(),
             omitted: OmittedTables::default(),
+            decisions: ColumnDecisions::default(),
             metadata_topic: None,
         })
     }
@@ -127,7 +130,7 @@ impl Router {
                     return Ok(None);
                 }
                 let connector = self.record_builder.connector();
-                let table = ResolvedTable::read_streamed(
+                let mut table = ResolvedTable::read_streamed(
                     &self.session,
                     connector,
                     &relation,
@@ -135,6 +138,13 @@ impl Router {
                     details.stream,
                 )
                 .await?;
+                self.decisions.leave_out(
+                    connector,
+                    route_table,
+                    relation.oid,
+                    &relation,
+                    &mut table,
+                );
                 self.record_builder
                     .bind_resolved(&relation, &table)
                     .map(|()| None)

@@ -53,6 +53,8 @@ pub(crate) async fn preview(
         output: &output,
     };
     let listing = stored_listing(&router.session, &config.worker, &connector).await;
+    let decisions = listing.decisions(&router.session, &connector, route_table);
+    router.decisions = Box::pin(decisions).await?;
     if request.follow {
         follow(&connector, &listing, &mut router, &mut printer).await
     } else {

@@ -23,7 +23,8 @@ const FORMER_ENTRIES_MAX: usize = 500;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HiddenNames {
-    /// The checksum of the column rules and transforms that were in effect.
+    /// The checksum of the column rules and transforms that were in effect. If it differed from that of its file,
+    /// 0.10.0 would publish each hidden column that has no rule.
     pub(crate) rules: u32,
     /// By `schema.table`, the tables under whose names rows were published.
     pub(crate) tables: BTreeMap<String, TableNames>,
@@ -32,6 +33,9 @@ pub(crate) struct HiddenNames {
     pub(crate) displaced: Vec<TableNames>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) excluded: Vec<ExcludedTable>,
+    /// The schema and the name of an excluded table, by the hash of its columns' names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) excluded_columns: BTreeMap<u32, (String, String)>,
     /// The hashes of the hiding entries that have matched a name, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) matched: Vec<u32>,
@@ -47,6 +51,13 @@ pub(crate) struct TableNames {
     pub(crate) roots: Vec<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) columns: BTreeMap<String, ColumnName>,
+    /// The names that are left out until the file decides on them. They outlast their columns, because a replay may
+    /// have them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) undecided: BTreeMap<String, Doubt>,
+    /// A column rule names the table, even if it matches none of its columns.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_named_by_rule: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_column_list: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,6 +80,40 @@ pub(crate) struct ColumnName {
     /// The accept list has had this name since the column appeared, so that entry is meant for this column only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_accepted: bool,
+    /// Only a transform that coarsens dates hides a part of it. It is stored as published, which it is for 0.10.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_coarsened: bool,
+}
+
+/// Why nobody has decided on a column.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Doubt {
+    WasHidden(Treatment),
+    /// The catalog shows that it is the hidden column of this name.
+    Renamed(String),
+    /// The hidden column of this name is missing or has moved, and nothing shows that this is another one.
+    MayBeRenamed(String),
+    /// The hidden column of this name may have taken a name that the accept list has for another column.
+    TookAcceptedName(String),
+    /// The table has lost its column list, which may have left this column out.
+    MayBeUnlisted,
+    /// It is new in a table that hides another column.
+    New,
+    /// A wildcard fits it, but it may hold the values of the hidden column of this name, which is gone.
+    MayReplace(String),
+    /// This `schema.table` hides a column of the same name.
+    HiddenElsewhere(String),
+}
+
+impl Doubt {
+    /// Whether something that was hidden no longer is, as opposed to a name that is merely new.
+    pub(crate) fn is_loss(&self) -> bool {
+        !matches!(
+            self,
+            Self::New | Self::MayReplace(_) | Self::HiddenElsewhere(_)
+        )
+    }
 }
 
 /// What records have of a column, from the most to the least.
@@ -80,7 +125,7 @@ pub(crate) enum Treatment {
     Partial,
     /// By a column rule or a transform.
     Hidden,
-    /// The publication's column list leaves it out.
+    /// No rule hides it, but the publication's column list leaves it out, or it is undecided.
     Unlisted,
 }
 
@@ -108,6 +153,9 @@ pub(crate) struct ExcludedTable {
     pub(crate) is_partition: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_dropped_by_transform: bool,
+    /// The OID is that of a newer table, which had exactly the columns of the excluded one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_copy: bool,
 }
 
 impl TableNames {
@@ -116,12 +164,18 @@ impl TableNames {
         columns.filter(|(_, column)| column.treatment > Treatment::Published)
     }
 
+    /// The hidden columns whose names need a decision in other tables too. One that is merely new does not.
+    pub(crate) fn names_to_guard(&self) -> impl Iterator<Item = (&String, &ColumnName)> {
+        self.hidden_columns()
+            .filter(|(name, _)| self.undecided.get(*name).is_none_or(Doubt::is_loss))
+    }
+
     pub(crate) fn hides_columns(&self) -> bool {
-        self.has_column_list || self.hidden_columns().next().is_some()
+        self.has_column_list || self.is_named_by_rule || self.hidden_columns().next().is_some()
     }
 
     pub(crate) fn hides_anything(&self) -> bool {
-        self.row_filter.is_some() || self.hides_columns()
+        self.row_filter.is_some() || self.hides_columns() || !self.undecided.is_empty()
     }
 
     /// Makes these the names of the table `oid`.
@@ -157,11 +211,12 @@ impl HiddenNames {
 
     /// Returns the names in an offset's `text`. OIDs count only if the offset `is_of_this_database`.
     /// Unreadable names count as none, for the operator who replaces them; [`OffsetStore::load`] rejects them.
-    pub(super) fn decode(text: Option<&str>, is_of_this_database: bool) -> Self {
+    pub(crate) fn decode(text: Option<&str>, is_of_this_database: bool) -> Self {
         let Some(text) = text else {
             return Self::default();
         };
         let mut names: Self = serde_json::from_str(text).unwrap_or_default();
+        names.set_coarsened(Treatment::Partial);
         if !is_of_this_database {
             names.displaced.clear();
             for table in names.tables.values_mut() {
@@ -192,7 +247,18 @@ impl HiddenNames {
                 table.columns.retain(|name, _| hidden.contains(name));
             }
         }
+        stored.set_coarsened(Treatment::Published);
         serde_json::to_string(&stored).ok().map(Arc::from)
+    }
+
+    fn set_coarsened(&mut self, treatment: Treatment) {
+        for table in self.tables.values_mut().chain(&mut self.displaced) {
+            for column in table.columns.values_mut() {
+                if column.is_coarsened {
+                    column.treatment = treatment;
+                }
+            }
+        }
     }
 }
 

@@ -54,7 +54,7 @@ use file::FileStore;
 pub(crate) use gap::{ForeignPart, Gap, invalidating_setting, with_repair_of_deletes};
 use hidden_names::CurrentNames;
 pub(crate) use hidden_names::{
-    ColumnName, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
+    ColumnName, Doubt, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
 };
 pub(crate) use horizon::{
     ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch,

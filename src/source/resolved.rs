@@ -177,6 +177,13 @@ impl ResolvedTable {
         }
     }
 
+    /// Takes the `columns` of `relation` out of the values of its records, as an exclude list would.
+    pub(crate) fn leave_out(&mut self, relation: &Relation, columns: &[String]) {
+        for (column, rule) in relation.columns.iter().zip(&mut self.rules) {
+            rule.is_shown &= !columns.contains(&column.name);
+        }
+    }
+
     /// An outbox keeps the type names of the stream, because a comparison must find the records of both.
     fn for_snapshot(
         connector: &SourceConnector,

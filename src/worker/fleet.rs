@@ -248,7 +248,7 @@ impl Fleet {
             let state = match self.observability.failure(&member.name) {
                 Some((class, code)) if member.state.borrow().has_thread() => RunState::Failed {
                     class,
-code,
+                    code,
                     error: String::new(),
                 },
                 _ => member.state.borrow().clone(),
@@ -288,7 +288,9 @@ impl RunState {
         match self {
             RunState::Running | RunState::Paused => false,
             RunState::Stopped => is_shutting_down,
-            RunState::Failed { class, code, .. } if keeps_running && awaits_operator(*class, *code) => {
+            RunState::Failed { class, code, .. }
+                if keeps_running && awaits_operator(*class, *code) =>
+            {
                 is_shutting_down
             }
             RunState::Failed { .. } | RunState::Finished => true,
@@ -366,31 +368,31 @@ impl Supervisor {
     async fn run(mut self, mut receiver: mpsc::Receiver<(LifecycleCommand, oneshot::Sender<()>)>) {
         loop {
             tokio::select! {
-                command = receiver.recv() => {
-                    let Some((command, done)) = command else { return };
-                    let last = matches!(command, LifecycleCommand::Remove);
-                    self.execute(command).await;
-                    // The caller may have stopped waiting.
-                    let _ = done.send(());
-                    if last {
-                        return;
-                    }
-                }
-                outcome = ended(&mut self.thread) => {
-                    self.thread = None;
-                    if let Err(failure) = &outcome {
-                        self.on_failure(failure);
-                    }
-                    self.set_state(match outcome {
-                        Ok(()) => RunState::Finished,
-                        Err(failure) => RunState::Failed {
-                            class: failure.class(),
-code: failure.code(),
-                            error: failure.to_string(),
-                        },
-                    });
-                }
-            }
+                            command = receiver.recv() => {
+                                let Some((command, done)) = command else { return };
+                                let last = matches!(command, LifecycleCommand::Remove);
+                                self.execute(command).await;
+                                // The caller may have stopped waiting.
+                                let _ = done.send(());
+                                if last {
+                                    return;
+                                }
+                            }
+                            outcome = ended(&mut self.thread) => {
+                                self.thread = None;
+                                if let Err(failure) = &outcome {
+                                    self.on_failure(failure);
+                                }
+                                self.set_state(match outcome {
+                                    Ok(()) => RunState::Finished,
+                                    Err(failure) => RunState::Failed {
+                                        class: failure.class(),
+            code: failure.code(),
+                                        error: failure.to_string(),
+                                    },
+                                });
+                            }
+                        }
         }
     }
 
@@ -668,7 +670,7 @@ mod tests {
         for class in Class::ALL {
             let error = String::new();
             let code = LogCode::CauseUnknown;
- let failed = RunState::Failed { class, code, error };
+            let failed = RunState::Failed { class, code, error };
             let stays = [3, 4].contains(&failed.exit_code());
             assert_eq!(failed.allows_exit(false, true), !stays, "{class:?}");
             assert!(failed.allows_exit(true, true), "{class:?}");

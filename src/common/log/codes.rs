@@ -238,6 +238,8 @@ log_codes! {
     ColumnUnseen = "column_unseen", "missing-event.md#a-column-is-missing";
     /// The connector stops before publishing a hidden value.
     ColumnRuleMismatch = "column_rule_mismatch", "hide-columns.md#stop-before-a-hidden-value";
+    /// A column or a new table is left out until the connector file hides or accepts it.
+    ColumnUndecided = "column_undecided", "change-events-tables.md#undecided-columns";
     /// A column is published although a rule means to hide it.
     ColumnExposed = "column_exposed", "hide-columns.md#a-rule-does-not-hide-its-column";
     /// The key of change events would lack a column.

@@ -78,6 +78,16 @@ impl ColumnMismatch {
         format!("set {}={list}", Self::ACCEPT_LIST)
     }
 
+    /// The same as a step. Only the operator knows whether the values may be published.
+    pub(crate) fn accept_step<'p>(
+        &self,
+        instruction: &str,
+        paths: impl IntoIterator<Item = &'p str>,
+    ) -> Step {
+        let list = Self::extended(&self.accepted, paths);
+        Step::setting(instruction, Self::ACCEPT_LIST, &list).manual()
+    }
+
     /// Returns the value of the absent list that also has these `entries`.
     pub(crate) fn absent_list<'e>(&'e self, entries: impl IntoIterator<Item = &'e str>) -> String {
         Self::list(self.absent.iter().map(String::as_str).chain(entries))

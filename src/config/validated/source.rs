@@ -119,9 +119,10 @@ impl SourceConnector {
 
     /// Whether a `column.*` rule, or a transform of change events, can hide a column.
     pub(crate) fn hides_columns(&self) -> bool {
-        let mut transforms = self.routing.transforms.iter();
-        self.routing.columns.can_hide()
-            || (self.change_events.is_some() && transforms.any(|it| it.kind.effects().can_hide))
+        let has_hiding_transform = self.routing.transforms.iter().any(|transform| {
+            transform.kind.effects().can_hide || transform.fields_to_hide().is_some()
+        });
+        self.routing.columns.can_hide() || (self.change_events.is_some() && has_hiding_transform)
     }
 
     /// Each field that a transform of change events is to mask or to remove from the value, with its property.

@@ -34,6 +34,9 @@ pub(crate) enum ConcernKind {
     GuardedColumn,
     /// A table has lost a column rule, so it gets no snapshot, and its next change stops the connector.
     GuardedTable,
+    /// Columns or a new table are left out until the file decides on them. Peers of 0.10.0 get a kind that they know.
+    #[serde(rename(serialize = "guarded_column"))]
+    Undecided,
     /// The record with the tables is close to the size limit of the offsets topic.
     LargeOffset,
     /// Postgres 14 may not send the changes of an attached partition.
@@ -72,6 +75,7 @@ impl ConcernKind {
                 | Self::WithheldSnapshot
                 | Self::GuardedColumn
                 | Self::GuardedTable
+                | Self::Undecided
                 | Self::LargeOffset
                 | Self::RejectedWrites
         )
@@ -81,6 +85,7 @@ impl ConcernKind {
         match self {
             Self::GuardedColumn | Self::GuardedTable => LogCode::ColumnRuleMismatch,
             Self::UnmatchedEntry => LogCode::NameUnmatched,
+            Self::Undecided => LogCode::ColumnUndecided,
             Self::ExposedColumn => LogCode::ColumnExposed,
             Self::UnknownTable => LogCode::TablePartitionUnknown,
             Self::WithheldTable | Self::WithheldSnapshot => LogCode::TableWithheld,
@@ -118,6 +123,10 @@ impl Concern {
             ConcernKind::GuardedColumn | ConcernKind::GuardedTable => (
                 "A rule does not hide its column, so the table's next change stops the connector",
                 "Extend the rule, or name the column in column.rule.mismatch.accept.list, and restart the connector.",
+            ),
+            ConcernKind::Undecided => (
+                "Values are left out until you decide on them",
+                "Hide them, or name them in column.rule.mismatch.accept.list, and restart walpost.",
             ),
             ConcernKind::WithheldTable => (
                 "A table is not published, because hidden values would be exposed",

@@ -299,17 +299,20 @@ pub(crate) async fn verify_nothing_is_exposed(
     verify_hidden(connector, &findings.exposed_columns)
 }
 
-/// Fails if a start would stop at a name that nobody has decided on.
+/// Fails if a start would stop at a name that nobody has decided on. Returns the warnings for what it would leave out.
 async fn verify_names(
     session: &Session,
     connector: &SourceConnector,
     earlier: &LastListing,
-) -> Result<(), Failure> {
+) -> Result<Vec<Diagnostic>, Failure> {
     let review = Review::read(Catalog::new(session), connector, route_table, earlier);
-    let stop = Box::pin(review)
-        .await?
-        .and_then(|it| it.stop_at_start(connector));
-    stop.map_or(Ok(()), Err)
+    let Some(review) = Box::pin(review).await? else {
+        return Ok(Vec::new());
+    };
+    match review.stop_at_start(connector) {
+        Some(stop) => Err(stop),
+        None => Ok(review.warnings),
+    }
 }
 
 /// Fails if a start would stop at a column of an unknown type that earlier records lacked.
@@ -357,7 +360,10 @@ async fn check_objects(
     checks: &mut Checks,
 ) {
     let kafka_answers = !checks.has_failed(Subject::Kafka);
-    let undecided = verify_names(session, connector, earlier).await.err();
+    let (left_out, undecided) = match verify_names(session, connector, earlier).await {
+        Ok(warnings) => (warnings, None),
+        Err(failure) => (Vec::new(), Some(failure)),
+    };
     let remedy = undecided.as_ref().map(|it| it.diagnostic().page);
     for outcome in Preflight::outcomes(session, connector, route_table, earlier).await {
         // The failure says the same as the warnings that refer to its page.
@@ -365,6 +371,9 @@ async fn check_objects(
         {
             add_preflight_outcome(checks, outcome);
         }
+    }
+    for warning in left_out {
+        checks.warn(Subject::Records, warning);
     }
     if let Some(failure) = undecided {
         checks.add(Subject::Records, Outcome::Failed(failure));

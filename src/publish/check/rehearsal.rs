@@ -12,7 +12,7 @@ use crate::publish::incremental::{detached_partitions, stored_listing, upgrade_l
 use crate::publish::ownership::follow_renames;
 use crate::publish::pipeline::columns::UnusableColumns;
 use crate::publish::pipeline::guards::{GuardedStart, Guards};
-use crate::records::{Item, Poison, route_table};
+use crate::records::{Item, Poison, RecordBuilder, route_table};
 use crate::source::row::{Details, Event, Relation};
 use crate::source::tables::StreamedCauses;
 use crate::source::{Catalog, CatalogListing, ResolvedTable};
@@ -89,12 +89,13 @@ impl Rehearsal {
         &mut self,
         event: &Event<'_>,
         details: &Details<'_>,
+        builder: &mut RecordBuilder,
     ) -> Result<bool, Failure> {
         if let Event::Commit(point) | Event::Idle(point) = event {
             self.guards.advance(point.lsn());
         }
         self.guards
-            .admits(event, details, &mut StreamedCauses::default())
+            .admits(event, details, &mut StreamedCauses::default(), builder)
     }
 
     /// The error for a poison event that stops the connector whatever `errors.tolerance` is.

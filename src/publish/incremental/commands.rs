@@ -292,15 +292,15 @@ impl IncrementalSnapshots {
         if let Some(cause) = self.key_refusal(&plan) {
             return self.end_job(SnapshotPhase::Failed, Some(cause.into()));
         }
+        let has_hidden_key =
+            hides_planned_key(&self.connector, &plan) || self.has_undecided_key(&plan);
         let Some(job) = self.queue.work.jobs.front_mut() else {
             return;
         };
         job.oid = plan.oid;
         self.flow.is_initial_load = job.is_initial;
         let has_same_key = job.scan.use_key(&plan.key, &plan.order);
-        let has_same_hiding = job
-            .scan
-            .use_hiding(hides_planned_key(&self.connector, &plan));
+        let has_same_hiding = job.scan.use_hiding(has_hidden_key);
         if !has_same_key || !has_same_hiding {
             self.stream.uncommitted.scan = None;
             self.checkpoints.is_dirty = true;

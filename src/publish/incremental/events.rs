@@ -22,7 +22,7 @@ use crate::publish::stream::slot_reader::SlotReader;
 use crate::records::{fixed_change_topic, publishes_changes, route_table};
 use crate::source::incremental::{Key, Publishable, RowChange, Scan, StreamedXids, Wanted};
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
-use crate::source::{Source, Unfinished, is_change_table};
+use crate::source::{ResolvedTable, Source, Unfinished, is_change_table};
 
 /// How many rows of the signal table may wait for their tables to be looked up. Waiting signals enlarge the offset.
 const MAX_SIGNALS: usize = 1_000;
@@ -127,9 +127,9 @@ impl IncrementalSnapshots {
             if self.deletions.has_batch() {
                 self.begin_tombstones(pipeline);
             } else {
-                self.verify_chunk(pipeline)?;
+                let admitted = self.admit_chunk(pipeline)?;
                 self.prepare_chunk();
-                self.begin_chunk(pipeline);
+                self.begin_chunk(pipeline, admitted.as_ref());
             }
         }
         if matches!(self.cycle.publishing, Publishing::Tombstones) {
@@ -214,8 +214,8 @@ impl IncrementalSnapshots {
     }
 
     /// Starts to publish the chunk that was read, unless it must be read again, and asks the reader thread for the
-    /// next chunk.
-    fn begin_chunk(&mut self, pipeline: &mut Pipeline) {
+    /// next chunk. A plan that is not bound yet comes with its `admitted` table.
+    fn begin_chunk(&mut self, pipeline: &mut Pipeline, admitted: Option<&ResolvedTable>) {
         if let (Some(planned), Some(job)) = (
             self.cycle.job.planned_mut(),
             self.queue.work.jobs.front_mut(),
@@ -234,9 +234,9 @@ impl IncrementalSnapshots {
             }
             let first_delete = rows.len();
             rows.extend(deletes.iter().map(|key| planned.plan.deleted_row(key)));
-            if !std::mem::replace(&mut planned.is_bound, true)
-                && let Err(failure) =
-                    pipeline.bind_chunks(&planned.plan.relation, &planned.plan.resolved)
+            planned.is_bound = true;
+            if let Some(table) = admitted
+                && let Err(failure) = pipeline.bind_chunks(&planned.plan.relation, table)
             {
                 return self.end_job(SnapshotPhase::Failed, Some(failure.diagnostic()));
             }

@@ -7,7 +7,10 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::observability::ConcernKind;
 use crate::publish::pipeline::Pipeline;
-use crate::source::LostRestriction;
+use crate::records::route_table;
+use crate::source::incremental::Plan;
+use crate::source::tables::ColumnDecisions;
+use crate::source::{LostRestriction, ResolvedTable};
 
 impl IncrementalSnapshots {
     /// Puts the `warnings` of a listing into the status, which tells published values from those that are guarded.
@@ -16,24 +19,54 @@ impl IncrementalSnapshots {
         warnings: &BTreeSet<Diagnostic>,
         losses: &[LostRestriction],
     ) {
-        let guarded = losses.iter().filter(|it| it.stops_connector());
-        let guarded = BTreeSet::from_iter(guarded.map(LostRestriction::without_snapshot));
+        let mut published = warnings.clone();
+        let mut guarded = BTreeSet::new();
+        for loss in losses.iter().filter(|loss| loss.awaits_decision()) {
+            // The check of the publication reports the copies.
+            if let Some(warning) = published.take(&loss.without_snapshot())
+                && !loss.is_copy()
+            {
+                guarded.insert(warning);
+            }
+        }
         self.telemetry
-            .set_concerns(ConcernKind::WithheldSnapshot, warnings - &guarded);
+            .set_concerns(ConcernKind::WithheldSnapshot, published);
         self.telemetry
-            .set_concerns(ConcernKind::GuardedTable, warnings & &guarded);
+            .set_concerns(ConcernKind::GuardedTable, guarded);
     }
 
-    /// Call this before a chunk advances its snapshot, which then stays queued if the connector stops.
-    pub(super) fn verify_chunk(&self, pipeline: &mut Pipeline) -> Result<(), Failure> {
+    /// Call this before a chunk advances its snapshot, which then stays queued if the connector stops. Returns the
+    /// table without its undecided columns, unless the plan is bound already.
+    pub(super) fn admit_chunk(
+        &self,
+        pipeline: &mut Pipeline,
+    ) -> Result<Option<ResolvedTable>, Failure> {
         let Some(planned) = self.cycle.job.planned().filter(|it| !it.is_bound) else {
-            return Ok(());
+            return Ok(None);
         };
         let plan = &planned.plan;
         pipeline.guards.keys.verify_chunks(plan)?;
-        pipeline
-            .guards
-            .hidden
-            .verify_chunks(plan.oid, &plan.relation, &plan.resolved)
+        let hidden = &pipeline.guards.hidden;
+        hidden
+            .admit_chunks(plan.oid, &plan.relation, &plan.resolved)
+            .map(Some)
+    }
+
+    /// Whether the offset must not have the key values of `plan`, because it reads by an undecided column.
+    pub(super) fn has_undecided_key(&self, plan: &Plan) -> bool {
+        let decisions = self.store.with_hidden_names(ColumnDecisions::of_stream);
+        let mut table = plan.resolved.clone();
+        let undecided = decisions.leave_out(
+            &self.connector,
+            route_table,
+            plan.oid,
+            &plan.relation,
+            &mut table,
+        );
+        undecided
+            && plan
+                .key_positions
+                .iter()
+                .any(|at| !table.rules[*at].is_shown)
     }
 }

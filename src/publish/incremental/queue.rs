@@ -119,8 +119,10 @@ pub(super) struct Queue {
     pub(super) ended: EndedSnapshots,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
     pub(super) withheld: HashSet<u32>,
-    /// The withheld tables whose rows would stop the connector, which not even a request by exact name reads.
+    /// The withheld tables that await a decision in the file, which not even a request by exact name reads.
     guarded: HashSet<u32>,
+    /// The OIDs of the tables that have an undecided column.
+    pub(super) undecided: HashSet<u32>,
     /// The LSN at which the present replication stream started.
     start: Lsn,
 }
@@ -155,6 +157,7 @@ impl Queue {
             ended,
             withheld: HashSet::new(),
             guarded: HashSet::new(),
+            undecided: HashSet::new(),
             start,
         }
     }
@@ -199,8 +202,9 @@ impl Queue {
         );
         log_findings(&comparison.findings);
         self.withheld = comparison.losses.iter().map(|loss| loss.sender).collect();
-        let guarded = comparison.losses.iter().filter(|it| it.stops_connector());
+        let guarded = comparison.losses.iter().filter(|it| it.awaits_decision());
         self.guarded = guarded.map(|loss| loss.sender).collect();
+        self.undecided = comparison.left_out.into_keys().collect();
         self.known = comparison.known;
         // Their snapshots fail now, and start again once the file has decided on the table.
         let interrupted = self

@@ -175,9 +175,14 @@ impl IncrementalSnapshots {
             if !is_automatic || !known.has_mark(oid, MarkKind::StaleValues) {
                 continue;
             }
-            let is_withheld = self.queue.withheld.contains(&oid);
-            let loss = is_withheld.then(|| "a mask or filter no longer applies to it".to_owned());
-            match loss.or_else(|| known.snapshot_obstacle(&self.connector, table)) {
+            let obstacle = if self.queue.withheld.contains(&oid) {
+                Some("a mask or filter no longer applies to it".to_owned())
+            } else if self.queue.undecided.contains(&oid) {
+                Some("one of its columns is undecided".to_owned())
+            } else {
+                known.snapshot_obstacle(&self.connector, table)
+            };
+            match obstacle {
                 Some(obstacle) => _ = self.remedies.obstacles.insert(oid, obstacle),
                 None => _ = self.remedies.eligible.insert(oid),
             }

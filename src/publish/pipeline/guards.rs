@@ -6,17 +6,21 @@ use std::sync::Arc;
 
 use super::hidden::HiddenColumns;
 use super::keys::KeyGuard;
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::SourceConnector;
+use crate::observability::MarkCause;
 use crate::offset::OffsetStore;
 use crate::postgres::Session;
 use crate::publish::combine_failures;
-use crate::publish::incremental::{adopt_types, stored_listing, stored_topics};
+use crate::publish::incremental::{
+    adopt_types, mark_streamed_causes, stored_listing, stored_topics,
+};
 use crate::publish::key_refusals::JudgedTables;
 use crate::publish::partitioning::verify_partitioner;
 use crate::publish::tasks::publication::TableLog;
-use crate::records::route_table;
+use crate::records::{RecordBuilder, route_table};
 use crate::source::row::{Details, Event, Relation};
 use crate::source::tables::{Review, StreamedCauses};
 use crate::source::{Catalog, ResolvedTable};
@@ -25,6 +29,8 @@ use crate::start::{StartupFacts, known_in};
 pub(in crate::publish) struct Guards {
     pub(in crate::publish) hidden: HiddenColumns,
     pub(in crate::publish) keys: KeyGuard,
+    /// The warnings for what was undecided at the start.
+    pub(in crate::publish) undecided: Vec<Diagnostic>,
     has_change_events: bool,
 }
 
@@ -70,10 +76,21 @@ impl Guards {
         let mut hidden = HiddenColumns::new(configured, log.clone(), Arc::clone(store));
         hidden.unseen.all_types =
             Box::pin(adopt_types(session, connector, store, position)).await?;
-        if let Some(review) = review {
+        let mut undecided = Vec::new();
+        if let Some(mut review) = review {
+            undecided = std::mem::take(&mut review.warnings);
+            let outdated = review.tables_with_accepted_columns();
             Box::pin(hidden.guard.start(session, review)).await?;
+            // The stream may have left a column out before any listing has shown it.
+            if !outdated.is_empty() {
+                let causes = outdated
+                    .into_iter()
+                    .map(|oid| ((oid, MarkCause::ColumnReplaced), Lsn::MIN));
+                mark_streamed_causes(store, causes.collect());
+            }
         }
         Ok(Self {
+            undecided,
             hidden,
             keys: KeyGuard::new(configured, log, position, judged, stored_topics(store)),
             has_change_events: connector.change_events.is_some(),
@@ -91,15 +108,19 @@ impl Guards {
         self.keys.bind(session, relation, table).await
     }
 
-    /// Whether the event may be published. Fails if it can be neither published nor skipped.
+    /// Whether the event may be published with the `builder`, which loses the undecided columns. Fails if it can be
+    /// neither published nor skipped.
     #[inline]
     pub(in crate::publish) fn admits(
         &mut self,
         event: &Event<'_>,
         details: &Details<'_>,
         causes: &mut StreamedCauses,
+        builder: &mut RecordBuilder,
     ) -> Result<bool, Failure> {
-        self.hidden.on_event(event)?;
+        if !self.hidden.admits(event, builder)? {
+            return Ok(false);
+        }
         match event {
             Event::Change(change) if self.has_change_events => {
                 self.keys.admits(change, details, causes)

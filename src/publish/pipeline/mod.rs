@@ -218,7 +218,10 @@ impl Pipeline {
                 return Ok(None);
             };
             let causes = &mut self.drop_reporter.causes;
-            if !self.guards.admits(&event, &details, causes)? {
+            if !self
+                .guards
+                .admits(&event, &details, causes, &mut self.record_builder)?
+            {
                 continue;
             }
             self.record_builder.count(&event);

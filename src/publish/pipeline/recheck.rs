@@ -59,7 +59,13 @@ impl Pipeline {
             let Some((event, details)) = source.next_with_details()? else {
                 return Ok(NextEvent::NotReceived);
             };
-            self.guards.hidden.on_event(&event)?;
+            if !self
+                .guards
+                .hidden
+                .admits(&event, &mut self.record_builder)?
+            {
+                continue;
+            }
             match event {
                 Event::Commit(_) => return Ok(NextEvent::Harmless),
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}

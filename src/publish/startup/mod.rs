@@ -37,6 +37,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::config::{NamedEntry, SourceConnector};
+use crate::observability::ConcernKind;
 use crate::offset::{ExistingRowsLoss, OffsetStore, PossibleLoss};
 use crate::postgres::{Session, identifier};
 use crate::source::{Catalog, CatalogListing, Foreign, Replication, SetupLock, unmatched_entries};
@@ -141,6 +142,9 @@ impl Prepared {
             is_reconnect: learned.has_streamed,
         };
         let guards = Box::pin(Guards::start(catalog, start)).await?;
+        context
+            .telemetry
+            .set_concerns(ConcernKind::Undecided, guards.undecided.clone());
         claim.wait.stop_waiting();
         record_plan(context, &store, &facts, plan);
         let late_tables = context.late_tables(&connector, facts.server.version);

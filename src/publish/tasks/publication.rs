@@ -421,9 +421,12 @@ impl PublicationCheck {
         let listing = listing?;
         let catalog = Catalog::listed(session, &listing);
         let review = Review::read(catalog, &connector, route_table, &earlier);
-        if let Some(review) = Box::pin(review).await? {
+        let mut undecided = Vec::new();
+        if let Some(mut review) = Box::pin(review).await? {
+            undecided = std::mem::take(&mut review.warnings);
             self.guard.follow(session, review).await?;
         }
+        telemetry.set_concerns(ConcernKind::Undecided, undecided);
         follow_entries(catalog, &connector, &self.store, telemetry).await?;
         self.log
             .report_late(catalog, &connector, &[], ownership, telemetry)

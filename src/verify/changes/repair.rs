@@ -32,6 +32,8 @@ const OTHER_PARTITION: &str =
     "a delete would go to another partition than its record, or replace only one of several";
 const OLD_KEYS: &str =
     "the table's key has changed, and only --delete-old-keys deletes the old ones";
+const UNDECIDED: &str =
+    "its table has an undecided column; the connector's status has the lines that decide on it";
 const LOSES_NULL: &str = "its row would be published with a column's default in place of NULL";
 pub(super) const POISON: &str = "its row cannot be published";
 
@@ -102,6 +104,11 @@ impl Planner<'_> {
         repair.refuse(POISON, poison.saturating_sub(oversized));
         repair.refuse(LOSES_NULL, risks.withheld_nulls);
         if rows + orphaned == 0 {
+            return Ok(());
+        }
+        if table.has_undecided_column {
+            repair.clear_rows();
+            repair.refuse(UNDECIDED, rows + orphaned);
             return Ok(());
         }
         let harm = risks.snapshot_harm();

@@ -22,9 +22,11 @@ use crate::common::log::LogCode;
 use crate::common::xid::Xid;
 use crate::config::{Converter, SourceConnector};
 use crate::postgres::Session;
-use crate::records::{ValueLayout, delete_refusal, fixed_change_topic};
+use crate::records::{ValueLayout, delete_refusal, fixed_change_topic, route_table};
 use crate::source::incremental::{Plan, PlanBasis, Wanted};
-use crate::source::tables::{CapturedTable, CapturedTables, OutdatedTopics, snapshot_exclusion};
+use crate::source::tables::{
+    CapturedTable, CapturedTables, ColumnDecisions, OutdatedTopics, snapshot_exclusion,
+};
 use crate::source::{LastListing, LostRestriction};
 
 const LACKS_OPERATIONS: &str = "the publication does not have all of insert, update and delete";
@@ -44,6 +46,7 @@ pub(super) struct ComparedTable<'c> {
     pub(super) without_snapshot: Option<String>,
     /// A row without a record may never have been published, so the expiry of records does not explain it.
     pub(super) may_lack_rows: bool,
+    pub(super) has_undecided_column: bool,
 }
 
 /// Reads another of the merged partitions.
@@ -85,6 +88,7 @@ pub(super) struct Inspection<'c> {
     captured: &'c CapturedTables,
     listing: &'c LastListing,
     losses: Vec<LostRestriction>,
+    decisions: ColumnDecisions,
     outdated: OutdatedTopics,
     former_databases: &'c [String],
     registry_access: RegistryAccess,
@@ -101,6 +105,7 @@ impl<'c> Inspection<'c> {
     ) -> Self {
         Self {
             losses: captured.restrictions.losses(connector, listing),
+            decisions: ColumnDecisions::new(connector, listing, &captured.restrictions),
             connector,
             captured,
             listing,
@@ -282,6 +287,7 @@ impl<'c> Inspection<'c> {
         for table in siblings {
             first.without_snapshot = first.without_snapshot.take().or(table.without_snapshot);
             first.may_lack_rows |= table.may_lack_rows;
+            first.has_undecided_column |= table.has_undecided_column;
             first.siblings.push(Sibling {
                 plan: table.plan,
                 encoder: table.encoder,
@@ -322,9 +328,16 @@ impl<'c> Inspection<'c> {
     ) -> Result<Prepared<'c>, Failure> {
         let connector = self.connector;
         let plan = Plan::from_basis(session, connector, basis, captured, &Wanted::All).await?;
-        let Some(plan) = plan else {
+        let Some(mut plan) = plan else {
             return Ok(Prepared::Outdated);
         };
+        let has_undecided_column = self.decisions.leave_out(
+            connector,
+            route_table,
+            plan.oid,
+            &plan.relation,
+            &mut plan.resolved,
+        );
         if let Some(cause) = delete_refusal(connector, &plan, others) {
             return Ok(Prepared::unsupported(cause));
         }
@@ -341,6 +354,7 @@ impl<'c> Inspection<'c> {
         Ok(Prepared::Table(Box::new(ComparedTable {
             format: Arc::new(format),
             without_snapshot: self.without_snapshot(captured),
+            has_undecided_column,
             may_lack_rows: self.outdated.lacking_rows.contains(&captured.origin.oid),
             captured,
             unit,

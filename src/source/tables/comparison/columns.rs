@@ -31,11 +31,18 @@ pub(super) struct ListedTable<'d> {
     definition: &'d TableDefinition,
     shape: &'d RecordShape,
     key_has_schema: bool,
+    /// The undecided columns. They are stored as not sent, so that accepting one outdates the topic.
+    left_out: &'d [String],
 }
 
 impl<'d> ListedTable<'d> {
-    pub(super) fn new(connector: &SourceConnector, definition: &'d TableDefinition) -> Self {
+    pub(super) fn new(
+        connector: &SourceConnector,
+        definition: &'d TableDefinition,
+        left_out: &'d [String],
+    ) -> Self {
         Self {
+            left_out,
             shape: &definition.shape,
             key_has_schema: match &connector.routing.converters.key {
                 Converter::Json(options) => options.schemas,
@@ -57,7 +64,11 @@ impl<'d> ListedTable<'d> {
         let count = usize::from(definition.last_number.unsigned_abs()).max(columns.len());
         columns.resize(count, ColumnFact::default());
         for (column, state) in definition.relation.columns.iter().zip(&definition.columns) {
-            columns[index(state)] = ColumnFact::of(column);
+            let mut fact = ColumnFact::of(column);
+            if self.left_out.contains(&column.name) {
+                fact.column_type = ColumnType::default();
+            }
+            columns[index(state)] = fact;
         }
         StoredTable {
             file: definition.file,
@@ -203,6 +214,7 @@ impl<'d> ListedTable<'d> {
             let column = &self.definition.relation.columns[*at];
             let state = &self.definition.columns[*at];
             if !state.is_hidden_by_transform
+                && !self.left_out.contains(&column.name)
                 && let Some(cause) = judge(ColumnFact::of(column), state)
             {
                 findings.push(Finding {

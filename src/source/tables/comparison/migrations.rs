@@ -16,6 +16,7 @@ use crate::source::tables::known::facts::{Layout, TypeFact, name_hash};
 use crate::source::tables::known::key_history::KeyHistory;
 use crate::source::tables::known::published::NameHolder;
 use crate::source::tables::listing::{CapturedTable, CapturedTables, Origin};
+use crate::source::tables::restrictions::LeftOutColumns;
 
 /// The changes in a listing that leave topics outdated.
 #[derive(Default)]
@@ -49,6 +50,7 @@ pub(super) fn compare(
     connector: &SourceConnector,
     before: &KnownTables,
     captured: &CapturedTables,
+    left_out: &LeftOutColumns,
     now: &mut KnownTables,
 ) -> Findings {
     carry_over(before, now);
@@ -60,7 +62,10 @@ pub(super) fn compare(
     let baseline = Baseline::new(before, captured, may_lack_operations);
     let mut findings = Findings::default();
     for table in captured.tables.iter().filter(|it| it.has_change_events) {
-        let mut found = baseline.update_table(connector, table, now);
+        let left_out = left_out
+            .get(&table.origin.oid)
+            .map_or(&[][..], Vec::as_slice);
+        let mut found = baseline.update_table(connector, table, left_out, now);
         if found.is_empty() {
             continue;
         }
@@ -151,10 +156,11 @@ impl<'k> Baseline<'k> {
         &self,
         connector: &SourceConnector,
         table: &CapturedTable,
+        left_out: &[String],
         now: &mut KnownTables,
     ) -> Vec<Finding> {
         let oid = table.origin.oid;
-        let listed = ListedTable::new(connector, &table.definition);
+        let listed = ListedTable::new(connector, &table.definition, left_out);
         if is_pruned(connector, &table.label) {
             now.clear_causes(oid, |cause| cause == MarkCause::PartitionRemoved);
         }
@@ -311,7 +317,7 @@ impl KnownTables {
     ) -> Vec<Finding> {
         let name = name_hash(&table.definition.relation);
         let layouts = self.layouts.take_named(name);
-        let listed = ListedTable::new(connector, &table.definition);
+        let listed = ListedTable::new(connector, &table.definition, &[]);
         self.judge_layouts(&layouts, table.origin.oid, &listed)
     }
 }

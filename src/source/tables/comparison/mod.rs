@@ -3,7 +3,8 @@
 //! A comparison answers three questions:
 //!
 //! 1. Which tables have lost a restriction? Such a table gets no new membership, and it is not read until the restriction
-//!    is restored or a request accepts the loss.
+//!    is restored or a request accepts the loss. A table with an undecided column gets none either while the connector
+//!    streams, so that its automatic snapshot waits for the decision.
 //! 2. Which topics has a migration outdated (`migrations`)?
 //! 3. Which rows has the stream not sent (`unsent`)?
 
@@ -22,7 +23,7 @@ use super::known::entry::{Membership, fingerprint, hash_of_lists};
 use super::known::tally::StatisticsWait;
 use super::known::{KnownTables, ListingScope};
 use super::listing::{CapturedTable, CapturedTables};
-use super::restrictions::{LastListing, LostRestriction};
+use super::restrictions::{LastListing, LeftOutColumns, LostRestriction, Verdict};
 use crate::common::lsn::Lsn;
 use crate::config::SourceConnector;
 use crate::observability::MarkKind;
@@ -39,6 +40,7 @@ pub(crate) struct Comparison {
     /// The state that replaces the compared one.
     pub(crate) known: KnownTables,
     pub(crate) losses: Vec<LostRestriction>,
+    pub(crate) left_out: LeftOutColumns,
     pub(crate) findings: Findings,
 }
 
@@ -63,8 +65,8 @@ pub(crate) fn compare_at_start(
 ) -> Comparison {
     before.begin_listing();
     let before = unsent::follow_detached(connector, &before, captured);
-    let losses = find_losses(connector, &before, names, captured);
-    compare(connector, &before, captured, losses)
+    let verdict = find_losses(connector, &before, names, captured);
+    compare(connector, &before, captured, verdict, Undecided::AreRead)
 }
 
 /// Compares a listing during a stream that began at `start`. The tables whose OIDs are in `requested` may lose their
@@ -78,13 +80,13 @@ pub(crate) fn compare_while_streaming<'c>(
     start: Lsn,
 ) -> (Comparison, StreamGaps<'c>) {
     let before = &*unsent::follow_detached(connector, before, captured);
-    let mut losses = find_losses(connector, before, names, captured);
+    let mut verdict = find_losses(connector, before, names, captured);
     // With `column.rule.mismatch.strategy=fail`, only the configuration can accept a name.
-    let accepted = losses.extract_if(.., |it| {
-        requested.contains(&it.sender) && !it.stops_connector()
+    let accepted = verdict.losses.extract_if(.., |it| {
+        requested.contains(&it.sender) && !it.awaits_decision()
     });
     let accepted: HashSet<u32> = accepted.map(|it| it.sender).collect();
-    let mut comparison = compare(connector, before, captured, losses);
+    let mut comparison = compare(connector, before, captured, verdict, Undecided::Wait);
     let mut gaps = StreamGaps {
         has_other_tables: true,
         tables: Vec::new(),
@@ -113,6 +115,8 @@ pub(crate) fn compare_while_streaming<'c>(
                 was_readable: before.has(table),
             };
             gaps.tables.push((table, withheld));
+        } else if comparison.left_out.contains_key(&oid) {
+            gaps.has_other_tables = true;
         } else if !gaps.accepted.contains(&oid)
             && let Some(missing) = interval.missing_rows(connector, table)
         {
@@ -138,7 +142,14 @@ pub(crate) fn outdated_topics(
     before.begin_listing();
     // A command does not wait for statistics, so it assumes the worst of an altered publication.
     before.statistics_wait = StatisticsWait::Failed;
-    let known = compare(connector, &before, captured, Vec::new()).known;
+    let known = compare(
+        connector,
+        &before,
+        captured,
+        Verdict::default(),
+        Undecided::AreRead,
+    )
+    .known;
     let oids = known.entries.keys().copied();
     OutdatedTopics {
         with_old_keys: oids
@@ -149,12 +160,23 @@ pub(crate) fn outdated_topics(
     }
 }
 
+/// What becomes of the unsent rows of the tables that have an undecided column.
+#[derive(Clone, Copy, PartialEq)]
+enum Undecided {
+    /// The initial snapshot reads them without that column.
+    AreRead,
+    Wait,
+}
+
 fn compare(
     connector: &SourceConnector,
     before: &KnownTables,
     captured: &CapturedTables,
-    losses: Vec<LostRestriction>,
+    verdict: Verdict<'_>,
+    undecided: Undecided,
 ) -> Comparison {
+    let left_out = verdict.left_out();
+    let losses = verdict.losses;
     let mut known = KnownTables::new(ListingScope {
         lists: hash_of_lists(connector),
         newest_oid: captured.newest_oid,
@@ -164,9 +186,12 @@ fn compare(
     let withheld = first_losses(&losses);
     for table in &captured.tables {
         match withheld.get(&table.origin.oid) {
+            None if undecided == Undecided::Wait && left_out.contains_key(&table.origin.oid) => {
+                keep_memberships(&mut known, before, table);
+            }
             None => add_memberships(&mut known, table),
             // The stream skips none of its changes, so the decision alone needs no snapshot.
-            Some(loss) if loss.stops_connector() => keep_memberships(&mut known, before, table),
+            Some(loss) if loss.awaits_decision() => keep_memberships(&mut known, before, table),
             Some(_) => {}
         }
     }
@@ -179,10 +204,11 @@ fn compare(
     }
     let unconfirmed = losses.iter().filter(|it| it.is_unconfirmed());
     known.unconfirmed.extend(unconfirmed.map(|it| it.sender));
-    let findings = migrations::compare(connector, before, captured, &mut known);
+    let findings = migrations::compare(connector, before, captured, &left_out, &mut known);
     Comparison {
         known,
         losses,
+        left_out,
         findings,
     }
 }
@@ -213,12 +239,12 @@ fn first_losses(losses: &[LostRestriction]) -> HashMap<u32, &LostRestriction> {
 
 /// 0.5.0 and earlier did not record what transforms hide. A table that was renamed since then needs a confirmation if a
 /// hiding transform has a predicate, which may have matched its former name.
-fn find_losses(
+fn find_losses<'c>(
     connector: &SourceConnector,
     before: &KnownTables,
     names: HiddenNames,
-    captured: &CapturedTables,
-) -> Vec<LostRestriction> {
+    captured: &'c CapturedTables,
+) -> Verdict<'c> {
     let mut earlier = LastListing::new(before, names, None);
     let mut transforms = connector.routing.transforms.iter();
     if transforms.any(|it| it.predicate.is_some() && it.kind.effects().can_hide) {
@@ -232,7 +258,7 @@ fn find_losses(
             }
         }
     }
-    captured.restrictions.losses(connector, &earlier)
+    captured.restrictions.verdict(connector, &earlier)
 }
 
 /// Keeps the OID above which a table counts as newer than the connector, unless the include or exclude lists have

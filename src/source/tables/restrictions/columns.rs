@@ -1,35 +1,11 @@
 //! Decides whether a column may be published, given the names that its table has hidden and published.
 //!
-//! A name decides, with one exception: a hidden column can take the name of a published one. So once a hidden name
-//! is missing or has moved, a published name counts only if the catalog shows that it is still the same column.
+//! A name decides, with two exceptions. A published column keeps its decision under a new name. And a hidden column can
+//! take the name of a published one. So once a hidden name is missing or has moved, a published name counts only if
+//! the catalog shows that it is still the same column.
 
 use super::seen::{SeenColumn, SeenTable};
-use crate::offset::{ColumnName, TableNames, Treatment};
-
-/// Why nobody has decided on a column.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Doubt {
-    WasHidden,
-    /// The catalog shows that it is the hidden column of this name.
-    Renamed(String),
-    /// The hidden column of this name is missing or has moved, and nothing shows that this is another one.
-    MayBeRenamed(String),
-    /// The hidden column of this name may have taken a name that the accept list has for another column.
-    TookAcceptedName(String),
-    /// The table has lost its column list, which may have left this column out.
-    MayBeUnlisted,
-    /// It is new in a table that hides another column.
-    New,
-    /// The column of this `schema.table.column` is hidden, and has the same name.
-    HiddenElsewhere(String),
-}
-
-impl Doubt {
-    /// Whether something that was hidden no longer is, as opposed to a name that is merely new.
-    pub(super) fn is_loss(&self) -> bool {
-        !matches!(self, Self::New | Self::HiddenElsewhere(_))
-    }
-}
+use crate::offset::{ColumnName, Doubt, TableNames, Treatment};
 
 /// Compares the columns that have one treatment with the remembered ones that are hidden better.
 pub(super) struct ColumnComparison<'a> {
@@ -47,25 +23,37 @@ impl<'a> ColumnComparison<'a> {
         }
     }
 
-    /// Whether the table has hidden more of any column.
+    /// Whether the table has hidden more of any column, or is meant to.
     pub(super) fn is_needed(&self) -> bool {
-        self.earlier.has_column_list || self.better_hidden().next().is_some()
+        self.earlier.has_column_list
+            || (self.earlier.is_named_by_rule && self.treatment == Treatment::Published)
+            || self.better_hidden().next().is_some()
     }
 
     /// `None` if the table has published this column before.
     pub(super) fn doubt(&self, column: &SeenColumn) -> Option<Doubt> {
         let remembered = self.earlier.columns.get(&column.name);
-        if remembered.is_some_and(|it| it.treatment > self.treatment) {
-            return Some(Doubt::WasHidden);
+        if let Some(remembered) = remembered
+            && remembered.treatment > self.treatment
+        {
+            return Some(Doubt::WasHidden(remembered.treatment));
         }
         let number = self.number(&column.name);
         let has_number = |it: &ColumnName| number.is_some() && it.number == number;
         if let Some((name, _)) = self.present_hidden().find(|(_, it)| has_number(it)) {
-            return Some(Doubt::Renamed(name.clone()));
+            return Some(match self.earlier.undecided.get(name) {
+                None | Some(Doubt::WasHidden(_) | Doubt::HiddenElsewhere(_)) => {
+                    Doubt::Renamed(name.clone())
+                }
+                Some(inherited) => inherited.clone(),
+            });
         }
         let is_remembered_column = self.earlier.columns.values().any(has_number);
         let may_be_renamed = |name: &String| Doubt::MayBeRenamed(name.clone());
         let Some(remembered) = remembered else {
+            if self.was_published_under_another_name(column) {
+                return None;
+            }
             let mut missing = self.missing();
             let renamed = missing.find(|(_, it)| number.is_none() || it.number.is_none());
             return Some(match renamed {
@@ -87,17 +75,60 @@ impl<'a> ColumnComparison<'a> {
         displaced.map(may_be_renamed)
     }
 
-    /// Whether every hidden column still exists under its name, or under another one that is hidden too.
-    pub(super) fn has_every_hidden_column(&self) -> bool {
-        let exists =
-            |name: &str| self.seen.has(name) || self.seen.number_in_catalog(name).is_some();
-        let mut unlisted = self.present_hidden();
-        self.missing().next().is_none()
-            && self.moved().is_none()
-            && self
-                .better_hidden()
-                .all(|(name, it)| !it.is_dropped || exists(name))
-            && unlisted.all(|(name, it)| it.treatment != Treatment::Unlisted || exists(name))
+    /// Whether the catalog shows that `column` is a published one that was renamed.
+    pub(super) fn was_published_under_another_name(&self, column: &SeenColumn) -> bool {
+        let Some(number) = self.number(&column.name) else {
+            return false;
+        };
+        let was_published = self.earlier.columns.values().any(|remembered| {
+            remembered.number == Some(number) && remembered.treatment <= self.treatment
+        });
+        was_published && (self.seen.is_listed || self.fits_catalog_up_to(column))
+    }
+
+    /// A waiting change is older than the catalog, which may have given its names to other columns since.
+    fn fits_catalog_up_to(&self, column: &SeenColumn) -> bool {
+        let columns = &self.seen.columns;
+        let numbers: Vec<i16> = columns
+            .iter()
+            .filter_map(|column| self.number(&column.name))
+            .collect();
+        let has_earlier_names = columns
+            .iter()
+            .take_while(|earlier| earlier.name != column.name)
+            .all(|earlier| self.number(&earlier.name).is_some());
+        if !has_earlier_names || !numbers.is_sorted() {
+            return false;
+        }
+        if self.missing().next().is_none() && self.moved().is_none() {
+            return true;
+        }
+        // The names can have shifted only if one column was dropped, and another was added.
+        let has_no_gap = numbers.iter().copied().eq((1_i16..).take(numbers.len()));
+        let has_no_addition = numbers.iter().all(|number| {
+            self.earlier
+                .columns
+                .values()
+                .any(|remembered| remembered.number == Some(*number))
+        });
+        numbers.len() == columns.len()
+            && numbers.len() == self.seen.catalog.len()
+            && (has_no_gap || has_no_addition)
+    }
+
+    /// A hidden column that no longer exists under its name, nor under another one that is hidden too.
+    pub(super) fn lost_hidden_column(&self) -> Option<&'a String> {
+        let gone = self.better_hidden().find(|(name, column)| {
+            (column.is_dropped || self.is_outside_column_list(name, column))
+                && !self.seen.has(name)
+                && self.seen.number_in_catalog(name).is_none()
+        });
+        let lost = gone.or_else(|| self.missing().next());
+        lost.map(|(name, _)| name).or_else(|| self.moved())
+    }
+
+    fn is_outside_column_list(&self, name: &str, column: &ColumnName) -> bool {
+        column.treatment == Treatment::Unlisted && !self.earlier.undecided.contains_key(name)
     }
 
     fn better_hidden(&self) -> impl Iterator<Item = (&'a String, &'a ColumnName)> {
@@ -115,7 +146,7 @@ impl<'a> ColumnComparison<'a> {
         self.seen.number_in_catalog(name).filter(|_| is_same_table)
     }
 
-    /// The hidden columns that the rows lack. Those outside a column list are expected to.
+    /// The hidden columns that the rows lack. Those outside a column list are expected to, and so are new ones.
     fn missing(&self) -> impl Iterator<Item = (&'a String, &'a ColumnName)> {
         let is_hidden_again = |hidden: &ColumnName| {
             self.seen.columns.iter().any(|column| {
@@ -125,7 +156,10 @@ impl<'a> ColumnComparison<'a> {
             })
         };
         self.present_hidden().filter(move |(name, it)| {
-            it.treatment != Treatment::Unlisted && !self.seen.has(name) && !is_hidden_again(it)
+            !self.is_outside_column_list(name, it)
+                && self.earlier.undecided.get(*name) != Some(&Doubt::New)
+                && !self.seen.has(name)
+                && !is_hidden_again(it)
         })
     }
 

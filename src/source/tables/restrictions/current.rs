@@ -1,7 +1,8 @@
 //! Reads from the catalog what would be hidden of the selected tables now.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
+use super::copies::read_excluded_columns;
 use super::hiding::Hiding;
 use super::seen::{Membership, Output, SeenTable};
 use crate::common::error::Failure;
@@ -20,6 +21,7 @@ pub(crate) struct Restrictions {
     pub(super) tables: Vec<ListedTable>,
     /// Only with change events. An outbox that is renamed stays an outbox, so its name decides nothing.
     pub(super) excluded: Vec<ExcludedTable>,
+    pub(super) excluded_columns: BTreeMap<u32, TableName>,
     /// The OIDs of all tables in the database, whether or not they are selected.
     pub(in crate::source::tables) existing: HashSet<u32>,
 }
@@ -38,8 +40,9 @@ pub(super) struct ListedTable {
 /// What [`Restrictions`] need from the catalog, besides the selected tables and the publication.
 #[derive(Default)]
 pub(in crate::source::tables) struct RestrictionRows {
-    /// The types of the columns, if there are transforms to probe.
+    /// The types of the columns, if there are transforms to probe, or a key may have an undecided column.
     types: Option<Types>,
+    excluded_columns: BTreeMap<u32, TableName>,
     /// The OIDs for [`SeenTable::may_be_detached`].
     possibly_detached: HashSet<u32>,
 }
@@ -50,8 +53,13 @@ impl RestrictionRows {
         connector: &SourceConnector,
         tables: &[Table],
     ) -> Result<Self, Failure> {
-        let mut rows = Self::default();
-        if connector.change_events.is_some() && !connector.routing.transforms.is_empty() {
+        let mut rows = Self {
+            excluded_columns: Box::pin(read_excluded_columns(catalog, connector)).await?,
+            ..Self::default()
+        };
+        if connector.change_events.is_some()
+            && (connector.hides_columns() || !connector.routing.transforms.is_empty())
+        {
             rows.types = Some(catalog.types_of(tables).await?);
         }
         if !connector.routing.columns.mismatch.fails && connector.change_events.is_some() {
@@ -91,6 +99,7 @@ impl Restrictions {
         let described: HashMap<u32, &Table> = partitions.iter().map(|it| (it.oid, it)).collect();
         let mut restrictions = Self {
             existing: selection.existing.clone(),
+            excluded_columns: rows.excluded_columns.clone(),
             ..Self::default()
         };
         for table in tables {
@@ -113,6 +122,7 @@ impl Restrictions {
                         name,
                         is_partition: !sender.ancestors.is_empty(),
                         is_dropped_by_transform: true,
+                        is_copy: false,
                     });
                 }
                 let mut seen = match described.get(&sender.oid) {
@@ -145,6 +155,7 @@ impl Restrictions {
                     name: name.clone(),
                     is_partition: *is_partition,
                     is_dropped_by_transform: false,
+                    is_copy: false,
                 });
             }
         }
@@ -168,6 +179,14 @@ impl Restrictions {
                 filter.condition = conditions.remove(&seen.oid);
             }
         }
+    }
+
+    /// The table `oid`, if the publication has it.
+    pub(super) fn published(&self, oid: u32) -> Option<&SeenTable> {
+        self.tables
+            .iter()
+            .map(|table| &table.seen)
+            .find(|seen| seen.oid == oid && seen.is_published())
     }
 
     /// The tables whose rows can reach Kafka.
@@ -243,12 +262,14 @@ fn see(
         for column in &mut seen.columns {
             if column.treatment.is_some() && !listed.contains(&column.name) {
                 column.treatment = Some(Treatment::Unlisted);
+                column.is_coarsened = false;
             }
         }
     }
     let columns = table.columns.iter();
     seen.catalog = columns.map(|it| (it.number, it.name.clone())).collect();
     seen.membership = Some(membership);
+    seen.is_listed = true;
     seen.may_be_detached = rows.possibly_detached.contains(&table.oid);
     Ok(seen)
 }

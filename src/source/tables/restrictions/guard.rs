@@ -10,11 +10,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::copies::read_excluded_columns;
 use super::current::Restrictions;
 use super::judge::Judge;
 use super::loss::{Cause, LostRestriction, Urgency};
 use super::seen::{Membership, Output, SeenTable};
-use super::stored::LastListing;
+use super::stored::{LastListing, Verdict};
+use super::undecided::{self, LeftOutColumns, left_out_of};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
@@ -31,6 +34,9 @@ pub(crate) struct Review {
     listed: Restrictions,
     names: HiddenNames,
     losses: Vec<LostRestriction>,
+    left_out: LeftOutColumns,
+    /// For the columns and the copies that are left out.
+    pub(crate) warnings: Vec<Diagnostic>,
 }
 
 impl Review {
@@ -51,8 +57,27 @@ impl Review {
             Restrictions::of(catalog, connector, routing, selected, &publication).await?;
         listed.read_conditions(catalog, &publication, &tables).await;
         let names = earlier.names_at_start(connector, &listed);
-        let mut losses = listed.losses_since(connector, earlier, &names);
-        losses.retain(LostRestriction::stops_connector);
+        let verdict = listed.verdict_since(connector, earlier, &names);
+        let left_out = verdict.left_out();
+        let Verdict {
+            mut losses,
+            undecided,
+        } = verdict;
+        losses.retain(LostRestriction::awaits_decision);
+        let mut warnings = Vec::new();
+        let columns: Vec<_> = undecided
+            .into_iter()
+            .flat_map(|(_, columns)| columns)
+            .collect();
+        if !columns.is_empty() {
+            warnings.push(undecided::warning(connector, &columns, &listed));
+        }
+        // The check of the publication reports the copies that it does not add.
+        for copy in losses.iter().filter(|loss| loss.is_copy()) {
+            if listed.published(copy.sender).is_some() {
+                warnings.push(copy.without_snapshot());
+            }
+        }
         spare_empty_tables(catalog, &mut losses).await;
         if losses.iter().any(|it| it.urgency == Urgency::IfAdded) {
             let coverage = Box::pin(read_coverage(catalog, connector, routing, earlier)).await?;
@@ -69,7 +94,31 @@ impl Review {
             listed,
             names,
             losses,
+            left_out,
+            warnings,
         }))
+    }
+
+    /// The OIDs of the tables whose change events gain a column that was hidden or left out.
+    pub(crate) fn tables_with_accepted_columns(&self) -> Vec<u32> {
+        let mut oids = Vec::new();
+        for seen in self.listed.with_output().map(|table| &table.seen) {
+            let left_out = self.left_out.get(&seen.oid);
+            let earlier = self.names.earlier(seen);
+            let gains_column = seen.shown_columns().any(|(column, treatment)| {
+                let name = &column.name;
+                let was_withheld = earlier.iter().any(|table| {
+                    let remembered = table.columns.get(name);
+                    remembered.is_some_and(|remembered| remembered.treatment > treatment)
+                        && (column.is_accepted || table.undecided.contains_key(name))
+                });
+                was_withheld && left_out.is_none_or(|names| !names.contains(name))
+            });
+            if gains_column && seen.has_change_events {
+                oids.push(seen.oid);
+            }
+        }
+        oids
     }
 
     /// Why a start would stop.
@@ -83,13 +132,14 @@ impl Review {
         LostRestriction::stop(connector, &urgent)
     }
 
-    /// Returns whether a table is published without its row filter, and the `names` did not know that.
-    fn note_absent_filters(&self, names: &mut HiddenNames) -> bool {
+    /// Records the copies, and the tables that are published without their row filter. Returns whether the `names`
+    /// lacked any.
+    fn note_losses(&self, names: &mut HiddenNames) -> bool {
         let mut has_changed = false;
         for loss in &self.losses {
-            let mut tables = self.listed.tables.iter().map(|it| &it.seen);
+            has_changed |= names.note_copy(&loss.cause);
             if matches!(loss.cause, Cause::RowFilter(_))
-                && let Some(seen) = tables.find(|it| it.oid == loss.sender && it.is_published())
+                && let Some(seen) = self.listed.published(loss.sender)
             {
                 has_changed |= names.note_absent_filter(seen);
             }
@@ -112,6 +162,15 @@ async fn spare_empty_tables(catalog: Catalog<'_>, losses: &mut [LostRestriction]
             loss.urgency = Urgency::Never;
         }
     }
+}
+
+/// The conditions under which a table's rows may be published.
+#[derive(Default)]
+pub(crate) struct Admission {
+    /// The names of its undecided columns.
+    pub(crate) left_out: Vec<String>,
+    /// The changes of earlier transactions may have been written without its row filter.
+    pub(crate) unfiltered_before: Option<Xid>,
 }
 
 /// Shared by the pipeline and the periodic check of one attempt.
@@ -154,14 +213,14 @@ impl NameGuard {
         let stop = review.stop_at_start(&self.connector);
         let mut names = std::mem::take(&mut review.names);
         // The filter may be back by the next start, while the unfiltered changes still wait.
-        let has_absent_filter = review.note_absent_filters(&mut names);
+        let has_new_loss = review.note_losses(&mut names);
         self.store.change_hidden_names(|stored| {
             let has_changed = stored.encode() != names.encode();
             *stored = names;
             has_changed
         });
         if let Some(stop) = stop {
-            if has_absent_filter {
+            if has_new_loss {
                 self.store.store_hidden_names().await?;
             }
             return Err(stop);
@@ -182,7 +241,7 @@ impl NameGuard {
                 *names = accepted;
             }
             let has_exclusion = names.add_excluded(&review.listed);
-            review.note_absent_filters(names) || has_exclusion || is_first
+            review.note_losses(names) || has_exclusion || is_first
         });
         self.state.lock().stop = review.stop(&self.connector, &[Urgency::AtOnce]);
         self.has_stop.notify_one();
@@ -240,12 +299,31 @@ impl NameGuard {
         table: &ResolvedTable,
     ) -> Option<SeenTable> {
         let connector = &self.connector;
-        if !connector.hides_columns() && !self.store.with_hidden_names(HiddenNames::hides_anything)
+        if !connector.hides_columns()
+            && !connector.hides_by_name()
+            && !self.store.with_hidden_names(HiddenNames::hides_anything)
         {
             return None;
         }
         let seen = SeenTable::of_relation(connector, self.routing, oid, relation, table);
         (seen.output != Output::Nothing).then_some(seen)
+    }
+
+    /// Looks up the columns of the excluded tables if `seen` is new, because one may have changed since the last listing.
+    pub(crate) async fn look_up_excluded(
+        &self,
+        session: &Session,
+        seen: &SeenTable,
+    ) -> Result<(), Failure> {
+        if self
+            .store
+            .with_hidden_names(|names| names.earlier(seen).is_empty())
+        {
+            let columns = read_excluded_columns(Catalog::new(session), &self.connector).await?;
+            self.store
+                .change_hidden_names(|names| names.add_excluded_columns(&columns));
+        }
+        Ok(())
     }
 
     /// Looks up the row filter of a table that has had one, since no Relation message shows it.
@@ -276,11 +354,16 @@ impl NameGuard {
         Ok(())
     }
 
-    /// Judges the table before its first row, and remembers its names if they pass. Then returns the transaction
-    /// before which its changes may be unfiltered, if there is one.
-    pub(crate) fn admit(&self, mut seen: SeenTable) -> Result<Option<Xid>, Box<LostRestriction>> {
+    /// The names of the columns that [`Self::admit`] would find undecided.
+    pub(crate) fn undecided_columns(&self, seen: &SeenTable) -> Vec<String> {
+        self.store
+            .with_hidden_names(|names| left_out_of(&self.connector, names, seen))
+    }
+
+    /// Judges the table before its first row, and remembers its names if it may be published.
+    pub(crate) fn admit(&self, mut seen: SeenTable) -> Result<Admission, Box<LostRestriction>> {
         let connector = &*self.connector;
-        let mut verdict = Ok(None);
+        let mut verdict = Ok(Admission::default());
         self.store.change_hidden_names(|names| {
             let judge = Judge::new(connector, names);
             let mut cause = None;
@@ -290,14 +373,23 @@ impl NameGuard {
                 let is_unproven = filter.is_some_and(|it| it.was_absent || it.oid != seen.oid);
                 cause = is_unproven.then_some(Cause::UnfilteredChanges(None));
             }
+            let mut left_out = Vec::new();
             if let Some(cause) = cause.or_else(|| judge.cause(&seen)) {
-                let has_lost_filter = matches!(cause, Cause::RowFilter(_));
-                verdict = Err(Box::new(LostRestriction::new(
-                    connector, names, &seen, cause,
-                )));
-                return has_lost_filter && names.note_absent_filter(&seen);
+                let Some(columns) = cause.left_out(connector) else {
+                    let loss = LostRestriction::new(connector, names, &seen, cause.clone());
+                    let is_new_copy = loss.awaits_decision() && names.note_copy(&cause);
+                    verdict = Err(Box::new(loss));
+                    return is_new_copy
+                        || (matches!(cause, Cause::RowFilter(_))
+                            && names.note_absent_filter(&seen));
+                };
+                left_out.extend(columns.iter().map(|column| column.name.clone()));
+                seen = seen.without(columns);
             }
-            verdict = Ok(judge.unfiltered_before(&seen));
+            verdict = Ok(Admission {
+                left_out,
+                unfiltered_before: judge.unfiltered_before(&seen),
+            });
             names.learn(&seen, |table| table.learn_columns(&seen))
         });
         verdict

@@ -1,10 +1,18 @@
 //! How well a column is hidden, by a `column.*` rule or by the chain of transforms.
 
-use crate::config::SourceConnector;
+use crate::config::{
+    ChangeTransform, SourceConnector, TimestampConversion, TimestampTarget, TransformKind,
+    with_plain_dots,
+};
 use crate::offset::Treatment;
+use crate::postgres::row::Column;
 use crate::source::TableRouting;
 use crate::source::resolved::{ColumnRule, RuleNames};
 use crate::source::row::{Relation, TableFacts};
+
+const DATE: u32 = 1082;
+const TIMES: [u32; 2] = [1083, 1266];
+const DAY_MS: i64 = 86_400_000;
 
 /// How much of a column stays out of its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +54,47 @@ impl Hiding {
 pub(super) fn is_mentioned(connector: &SourceConnector, table: &RuleNames, name: &str) -> bool {
     Hiding::by_rule(connector, table, name) > Hiding::Nothing
         || connector.hidden_fields().any(|(_, field)| field == name)
+}
+
+/// Whether an entry of a column rule is meant for the table with these `names`, even if it matches no column.
+pub(super) fn is_named_by_rule(connector: &SourceConnector, names: &[String]) -> bool {
+    let rules = &connector.routing.columns;
+    let by_length = rules.mask.iter().chain(&rules.truncate);
+    by_length
+        .flat_map(|(_, entries)| entries)
+        .chain(&rules.filter.exclude)
+        .any(|entry| {
+            let text = with_plain_dots(entry.as_str()).to_lowercase();
+            let column = text.rsplit('.').next().unwrap_or_default();
+            entry.spells_table_and_column(names, column)
+                || names
+                    .iter()
+                    .any(|name| text.starts_with(&format!("{}.", name.to_lowercase())))
+        })
+}
+
+/// Whether a transform drops a part of the dates or the times in `column`.
+pub(super) fn is_coarsened(connector: &SourceConnector, column: &Column) -> bool {
+    connector.routing.transforms.iter().any(|transform| {
+        matches!(&transform.kind, TransformKind::Change(ChangeTransform::Timestamp(conversion))
+            if !conversion.of_key
+                && conversion.field.as_ref() == Some(&column.name)
+                && conversion.coarsens()
+                && !keeps_all_of(conversion, column.type_oid))
+    })
+}
+
+/// A date has no time of day to lose, and a time has no date.
+fn keeps_all_of(conversion: &TimestampConversion, type_oid: u32) -> bool {
+    if type_oid != DATE {
+        return TIMES.contains(&type_oid);
+    }
+    match (conversion.target, &conversion.format) {
+        (TimestampTarget::String, Some(format)) => [1, 31, 365]
+            .iter()
+            .all(|days| format.format(days * DAY_MS) != format.format(0)),
+        (target, _) => target == TimestampTarget::Date,
+    }
 }
 
 /// Finds what the transforms hide of each column. The caller provides it, because `source` knows no records.

@@ -2,14 +2,18 @@
 
 use std::collections::HashMap;
 
-use super::columns::{ColumnComparison, Doubt};
+use super::columns::ColumnComparison;
+use super::copies::hash_of_columns;
 use super::current::Restrictions;
 use super::hiding::{Hiding, is_mentioned};
-use super::loss::{Cause, UndecidedColumn};
+use super::loss::Cause;
 use super::seen::{Output, SeenColumn, SeenTable};
+use super::undecided::UndecidedColumn;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
-use crate::offset::{ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
+use crate::offset::{
+    Doubt, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
+};
 use crate::source::resolved::RuleNames;
 
 pub(super) struct Judge<'a> {
@@ -40,6 +44,19 @@ impl HiddenNames {
         earlier
     }
 
+    /// Whether `seen` was a partition, and no longer is one.
+    pub(super) fn is_detached(&self, seen: &SeenTable) -> bool {
+        seen.names.len() == 1
+            && self
+                .earlier(seen)
+                .iter()
+                .any(|table| table.oid == seen.oid && !table.roots.is_empty())
+    }
+
+    pub(super) fn had_column_list(&self, seen: &SeenTable) -> bool {
+        self.earlier(seen).iter().any(|table| table.has_column_list)
+    }
+
     pub(super) fn row_filter_of(&self, seen: &SeenTable) -> Option<&RowFilter> {
         let mut earlier = self.earlier(seen).into_iter();
         earlier.find_map(|it| it.row_filter.as_ref())
@@ -54,7 +71,7 @@ impl<'a> Judge<'a> {
             hidden: HashMap::new(),
         };
         for (label, table) in &names.tables {
-            for (name, column) in table.hidden_columns() {
+            for (name, column) in table.names_to_guard() {
                 judge.add_hidden(label, name, column.treatment);
             }
         }
@@ -94,6 +111,11 @@ impl<'a> Judge<'a> {
         if let Some(excluded) = self.lost_exclusion(seen, earlier.is_empty()) {
             return Some(Cause::Exclusion(excluded.clone()));
         }
+        if earlier.is_empty()
+            && let Some(copy) = self.as_copy(seen)
+        {
+            return Some(Cause::Exclusion(copy));
+        }
         if let Some(filter) = self.unaccepted_filter(seen)
             && let Some(membership) = &seen.membership
             && membership.row_filter.is_none()
@@ -113,8 +135,12 @@ impl<'a> Judge<'a> {
             let doubt = self.doubt(seen, &earlier, column, treatment);
             let may_have_lost = |doubt: &Doubt| doubt.is_loss() || may_continue_a_root;
             if let Some(doubt) = doubt.filter(|it| fails || may_have_lost(it)) {
-                let path = seen.path(&column.name);
-                columns.push(UndecidedColumn { path, doubt });
+                columns.push(UndecidedColumn {
+                    name: column.name.clone(),
+                    table: seen.names.last().unwrap_or(seen.label()).clone(),
+                    doubt,
+                    usage: column.usage,
+                });
             }
         }
         (!columns.is_empty()).then_some(Cause::Columns(columns))
@@ -149,6 +175,10 @@ impl<'a> Judge<'a> {
             return None;
         }
         self.names.excluded.iter().find(|excluded| {
+            if excluded.is_copy {
+                let is_selected_by_name = self.is_selected_by_name(seen);
+                return excluded.oid == seen.oid && is_later && !is_selected_by_name;
+            }
             let (schema, table) = &excluded.name;
             let is_same = excluded.oid == seen.oid && (is_later || excluded.is_partition);
             // After a restore, any later table can be the one that has vanished.
@@ -156,6 +186,37 @@ impl<'a> Judge<'a> {
                 && format!("{schema}.{table}") != *seen.label()
                 && (excluded.is_dropped_by_transform || connector.tables.excludes(schema, table))
         })
+    }
+
+    /// For a table that was never published: the record that withholds it, if it has the columns of an excluded one.
+    fn as_copy(&self, seen: &SeenTable) -> Option<ExcludedTable> {
+        let columns = seen.columns.iter().map(|column| &column.name);
+        let hash = hash_of_columns(columns.chain(&seen.unsent));
+        let name = self.names.excluded_columns.get(&hash)?;
+        let mismatch = &self.connector.routing.columns.mismatch;
+        // Taking a table out of the exclude list is a decision too.
+        let was_excluded = self
+            .names
+            .excluded
+            .iter()
+            .any(|excluded| excluded.oid == seen.oid);
+        let is_copy = seen.has_change_events
+            && !was_excluded
+            && self.connector.tables.excludes(&name.0, &name.1)
+            && !mismatch.accepts_table(&seen.names)
+            && !self.is_selected_by_name(seen);
+        is_copy.then(|| ExcludedTable {
+            oid: seen.oid,
+            name: name.clone(),
+            is_partition: false,
+            is_dropped_by_transform: false,
+            is_copy: true,
+        })
+    }
+
+    fn is_selected_by_name(&self, seen: &SeenTable) -> bool {
+        let included = &self.connector.tables.tables.include;
+        included.iter().any(|entry| entry.spells_table(&seen.names))
     }
 
     /// An entry that was written for another column is no decision, while the file still means to hide this one.
@@ -167,13 +228,14 @@ impl<'a> Judge<'a> {
         treatment: Treatment,
     ) -> Option<Doubt> {
         earlier.iter().find_map(|table| {
-            table
-                .columns
-                .get(&column.name)
-                .filter(|it| it.is_accepted)?;
-            let doubt = ColumnComparison::new(table, seen, treatment).doubt(column)?;
-            let (Doubt::Renamed(hidden) | Doubt::MayBeRenamed(hidden)) = doubt else {
-                return None;
+            let hidden = match table.undecided.get(&column.name) {
+                Some(Doubt::TookAcceptedName(hidden)) => hidden.clone(),
+                Some(_) => return None,
+                None if !table.columns.get(&column.name)?.is_accepted => return None,
+                None => match ColumnComparison::new(table, seen, treatment).doubt(column)? {
+                    Doubt::Renamed(hidden) | Doubt::MayBeRenamed(hidden) => hidden,
+                    _ => return None,
+                },
             };
             let names = RuleNames::from_names(seen.names.clone());
             is_mentioned(self.connector, &names, &hidden).then_some(Doubt::TookAcceptedName(hidden))
@@ -197,29 +259,50 @@ impl<'a> Judge<'a> {
             && (column.by_transform == Hiding::Part
                 || truncations.any(|it| it.spells_column(&seen.names, name)));
         let fits_pattern = column.is_chosen || rules.mismatch.accepts_by_pattern(&seen.names, name);
-        let comparisons = earlier.iter();
-        let comparisons = comparisons.map(|it| ColumnComparison::new(it, seen, treatment));
-        let comparisons = Vec::from_iter(comparisons.filter(ColumnComparison::is_needed));
-        if comparisons.is_empty() {
-            let is_known = earlier.iter().any(|it| it.columns.contains_key(name));
+        let comparisons: Vec<ColumnComparison<'_>> = earlier
+            .iter()
+            .map(|table| ColumnComparison::new(table, seen, treatment))
+            .collect();
+        let mut doubts = Vec::new();
+        let stored = earlier.iter().find_map(|table| table.undecided.get(name));
+        if let Some(stored) = stored {
+            doubts.push(stored.clone());
+        } else if comparisons.iter().any(ColumnComparison::is_needed) {
+            let needed = comparisons
+                .iter()
+                .filter(|comparison| comparison.is_needed());
+            doubts.extend(needed.filter_map(|comparison| comparison.doubt(column)));
+        } else {
             let (hidden_as, table) = *self.hidden.get(&name.to_lowercase())?;
-            // A pattern that also fits the hidden column is meant for other names, so it lets no copy through.
-            let is_meant = !earlier.is_empty()
-                || column.is_chosen
-                || rules.mismatch.accepts_only_in(&seen.names, table, name);
-            let is_decided =
-                is_known || hidden_as <= treatment || has_own_rule || (fits_pattern && is_meant);
-            return (!is_decided).then(|| Doubt::HiddenElsewhere(format!("{table}.{name}")));
+            let is_known = earlier.iter().any(|table| table.columns.contains_key(name))
+                || comparisons
+                    .iter()
+                    .any(|comparison| comparison.was_published_under_another_name(column));
+            if is_known || hidden_as <= treatment || (fits_pattern && !earlier.is_empty()) {
+                return None;
+            }
+            doubts.push(Doubt::HiddenElsewhere(table.to_owned()));
         }
-        comparisons.iter().find_map(|comparison| {
-            comparison.doubt(column).filter(|doubt| match doubt {
-                Doubt::WasHidden => true,
-                _ if has_own_rule => false,
-                Doubt::New | Doubt::MayBeUnlisted => {
-                    !(fits_pattern && comparison.has_every_hidden_column())
-                }
-                _ => true,
-            })
+        doubts.into_iter().find_map(|doubt| match &doubt {
+            Doubt::WasHidden(before) => (*before > treatment).then_some(doubt),
+            _ if has_own_rule => None,
+            Doubt::New | Doubt::MayBeUnlisted if fits_pattern => {
+                let lost = comparisons
+                    .iter()
+                    .find_map(ColumnComparison::lost_hidden_column)?;
+                Some(if doubt.is_loss() {
+                    doubt
+                } else {
+                    Doubt::MayReplace(lost.clone())
+                })
+            }
+            // A pattern that also fits the hidden column is meant for other names, so it lets no copy through.
+            Doubt::HiddenElsewhere(table)
+                if column.is_chosen || rules.mismatch.accepts_only_in(&seen.names, table, name) =>
+            {
+                None
+            }
+            _ => Some(doubt),
         })
     }
 }

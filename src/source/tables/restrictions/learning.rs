@@ -1,13 +1,15 @@
 //! Adds the names that have passed the rule, and forgets those that no longer matter. No I/O.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use super::current::{ListedTable, Restrictions};
 use super::hiding::is_mentioned;
 use super::judge::Judge;
+use super::loss::Cause;
 use super::seen::{Output, SeenTable};
 use crate::config::SourceConnector;
 use crate::offset::{ColumnName, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
+use crate::source::catalog::TableName;
 use crate::source::resolved::RuleNames;
 
 /// How many excluded tables are remembered. The oldest are kept, since newer ones are often staging tables.
@@ -23,34 +25,46 @@ impl TableNames {
         self.roots = seen.names[1..].to_vec();
         if seen.output != Output::AnyColumn {
             self.columns.clear();
+            self.undecided.clear();
+            self.is_named_by_rule = false;
             return;
         }
         let hid_columns = self.hides_columns();
-        let mut columns = seen.columns.iter();
-        let has_new_hidden_name = columns.any(|it| {
-            it.treatment > Some(Treatment::Published) && !self.columns.contains_key(&it.name)
-        });
+        self.is_named_by_rule = seen.is_named_by_rule;
+        let mut has_decision = false;
         for (column, number) in seen.columns.iter().zip(seen.confirmed_numbers()) {
             let earlier = self.columns.remove(&column.name);
+            let was_undecided = self.undecided.remove(&column.name).is_some();
+            let is_new = was_undecided || earlier.is_none();
+            if let Some(doubt) = &column.doubt {
+                self.undecided.insert(column.name.clone(), doubt.clone());
+            } else if is_new {
+                has_decision |= column.is_accepted || column.treatment > Some(Treatment::Published);
+            }
             if let Some(treatment) = column.treatment {
                 let learned = ColumnName {
                     treatment,
                     number: number.or(earlier.and_then(|it| it.number)),
                     is_former: false,
                     is_dropped: false,
-                    is_accepted: column.is_accepted && earlier.is_none_or(|it| it.is_accepted),
+                    is_accepted: column.is_accepted
+                        && (is_new || earlier.is_some_and(|earlier| earlier.is_accepted)),
+                    is_coarsened: column.is_coarsened,
                 };
                 self.columns.insert(column.name.clone(), learned);
             }
         }
-        for (name, column) in &mut self.columns {
+        self.columns.retain(|name, column| {
             let is_gone = !seen.has(name) && seen.number_in_catalog(name).is_none();
             if is_gone && matches!(column.treatment, Treatment::Partial | Treatment::Hidden) {
-                column.is_dropped |= !column.is_former && !has_new_hidden_name;
+                column.is_dropped |= !column.is_former;
                 column.is_former = true;
                 column.number = None;
             }
-        }
+            // Whoever decides on a new column has seen what became of the dropped one.
+            column.is_dropped &= !has_decision;
+            !is_gone || !self.undecided.contains_key(name)
+        });
         // Nobody had to decide on the names from the time when the table hid nothing.
         if !hid_columns && self.hides_columns() {
             self.columns.retain(|name, _| seen.has(name));
@@ -129,34 +143,61 @@ impl HiddenNames {
         true
     }
 
-    /// Adds the tables that are excluded now. Returns whether there was a new one.
+    /// Adds the tables that are excluded now, and their columns. Returns whether anything was new.
     pub(super) fn add_excluded(&mut self, listed: &Restrictions) -> bool {
         let known: HashSet<u32> = self.excluded.iter().map(|it| it.oid).collect();
         let new = listed.excluded.iter().filter(|it| !known.contains(&it.oid));
         let count = self.excluded.len();
         let room = EXCLUDED_MAX.saturating_sub(count);
         self.excluded.extend(new.take(room).cloned());
-        self.excluded.len() > count
+        let has_new_columns = self.add_excluded_columns(&listed.excluded_columns);
+        has_new_columns || self.excluded.len() > count
+    }
+
+    /// Returns whether a hash was new.
+    pub(super) fn add_excluded_columns(&mut self, columns: &BTreeMap<u32, TableName>) -> bool {
+        let count = self.excluded_columns.len();
+        self.excluded_columns.extend(columns.clone());
+        self.excluded_columns.len() > count
+    }
+
+    /// Remembers a copy of an excluded table, so that it stays withheld if either table is altered. Returns whether it
+    /// is a new one.
+    pub(super) fn note_copy(&mut self, cause: &Cause) -> bool {
+        match cause {
+            Cause::Exclusion(copy) if copy.is_copy && !self.excluded.contains(copy) => {
+                self.excluded.push(copy.clone());
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Takes over a listing once the stream has passed it. An earlier change could still need the older names.
     pub(super) fn follow(&mut self, connector: &SourceConnector, listed: &Restrictions) {
         let judge = Judge::of_listing(connector, self, listed);
-        let (passed, undecided): (Vec<&ListedTable>, Vec<&ListedTable>) = listed
-            .with_output()
-            .partition(|it| judge.cause(&it.seen).is_none());
-        for ListedTable {
-            seen,
-            has_no_partition,
-            ..
-        } in passed
-        {
-            if seen.is_published() || *has_no_partition {
-                self.learn(seen, |names| {
-                    names.learn_listed(seen);
-                    names.forget_unmentioned(connector, seen.label(), true);
-                });
+        let mut passed = Vec::new();
+        let mut undecided = Vec::new();
+        for table in listed.with_output() {
+            let seen = &table.seen;
+            let cause = judge.cause(seen);
+            let left_out = match &cause {
+                None => Some(&[][..]),
+                Some(cause) => cause.left_out(connector),
+            };
+            match left_out {
+                Some(columns) if seen.is_published() || table.has_no_partition => {
+                    passed.push(seen.without(columns));
+                }
+                _ if cause.is_some() => undecided.push(table),
+                _ => {}
             }
+        }
+        for seen in &passed {
+            self.learn(seen, |names| {
+                names.learn_listed(seen);
+                names.forget_unmentioned(connector, seen.label(), true);
+            });
         }
         let present: HashSet<&String> = listed.with_output().map(|it| it.seen.label()).collect();
         // An undecided table may be a vanished one under another name.
@@ -169,6 +210,7 @@ impl HiddenNames {
         let undecided: HashSet<u32> = undecided.iter().map(|it| it.seen.oid).collect();
         self.excluded
             .retain(|it| it.oid == UNKNOWN_OID || undecided.contains(&it.oid));
+        self.excluded_columns.clear();
         self.add_excluded(listed);
         self.displaced
             .retain(|it| listed.existing.contains(&it.oid));

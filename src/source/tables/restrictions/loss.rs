@@ -1,25 +1,20 @@
 //! Why a table must not be published as it is, and how to decide on it.
 
-use super::columns::Doubt;
 use super::current::ListedTable;
 use super::seen::SeenTable;
+use super::undecided::{self, UndecidedColumn};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::common::text::some_of;
-use crate::config::{ColumnMismatch, SourceConnector};
-use crate::offset::{ExcludedTable, HiddenNames, RowFilter, Treatment};
+use crate::config::{ColumnMismatch, SourceConnector, with_plain_dots};
+use crate::offset::{Doubt, ExcludedTable, HiddenNames, RowFilter, Treatment};
 use crate::postgres::identifier;
 use crate::source::catalog::Table;
 use crate::source::publication::in_transaction;
 use crate::source::publication::updates::narrowing_step;
 
-const COLUMNS_PAGE: &str = "docs/hide-columns.md#stop-before-a-hidden-value";
 const TABLES_PAGE: &str = "docs/hide-columns.md#a-mask-or-filter-no-longer-applies";
-
-/// How many columns a summary describes. The settings name all of them.
-const DESCRIBED_COLUMNS: usize = 5;
 
 #[derive(Debug, Clone)]
 pub(super) enum Cause {
@@ -32,11 +27,15 @@ pub(super) enum Cause {
     Unconfirmed,
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct UndecidedColumn {
-    /// Its `schema.table.column`.
-    pub(super) path: String,
-    pub(super) doubt: Doubt,
+impl Cause {
+    /// The columns without which the table can be published, if nothing else speaks against it.
+    pub(super) fn left_out(&self, connector: &SourceConnector) -> Option<&[UndecidedColumn]> {
+        let Self::Columns(columns) = self else {
+            return None;
+        };
+        let are_unused = columns.iter().all(|column| column.usage.is_none());
+        (connector.routing.columns.mismatch.fails && are_unused).then_some(columns.as_slice())
+    }
 }
 
 /// A table that would publish what nobody has decided on.
@@ -90,14 +89,11 @@ impl LostRestriction {
         cause: Cause,
     ) -> Self {
         let seen = &table.seen;
-        let earlier = names.earlier(seen);
-        let is_detached = seen.names.len() == 1
-            && earlier
-                .iter()
-                .any(|it| it.oid == seen.oid && !it.roots.is_empty());
+        let is_detached = names.is_detached(seen);
         let awaits_publication =
-            matches!(cause, Cause::RowFilter(_)) || earlier.iter().any(|it| it.has_column_list);
-        let urgency = if is_detached {
+            matches!(cause, Cause::RowFilter(_)) || names.had_column_list(seen);
+        let is_copy = matches!(&cause, Cause::Exclusion(excluded) if excluded.is_copy);
+        let urgency = if is_detached || is_copy {
             Urgency::Never
         } else if seen.is_published() {
             Urgency::AtOnce
@@ -115,9 +111,16 @@ impl LostRestriction {
         }
     }
 
-    /// Whether the table's next change stops the connector, instead of being published.
-    pub(crate) fn stops_connector(&self) -> bool {
+    /// Whether none of the table's changes is published until the file decides. The next one stops the connector,
+    /// unless the table [is a copy](Self::is_copy).
+    pub(crate) fn awaits_decision(&self) -> bool {
         self.fails
+    }
+
+    /// Whether it has exactly the columns of an excluded table. No consumer has any of its rows yet, so the stream may
+    /// skip them.
+    pub(crate) fn is_copy(&self) -> bool {
+        matches!(&self.cause, Cause::Exclusion(excluded) if excluded.is_copy)
     }
 
     pub(in crate::source::tables) fn is_unconfirmed(&self) -> bool {
@@ -147,6 +150,9 @@ impl LostRestriction {
 
     /// Returns the warning that a published table gets no snapshot.
     pub(crate) fn without_snapshot(&self) -> Diagnostic {
+        if self.fails && self.is_copy() {
+            return self.with_effect("so walpost publishes none of its rows");
+        }
         if self.fails {
             return self.with_effect(
                 "so walpost takes no snapshot of the table, and stops before its next change",
@@ -181,10 +187,7 @@ impl LostRestriction {
                     columns.extend_from_slice(own);
                 }
             }
-            // Partitions share the paths of their root.
-            columns.sort_by(|one, other| one.path.cmp(&other.path));
-            columns.dedup_by(|one, other| one.path == other.path);
-            problem = of_columns(connector, &columns);
+            problem = undecided::describe(connector, &columns, None);
         }
         let problem = problem.within(ColumnMismatch::STOPS);
         Some(Failure::of(Class::Config, problem).coded(LogCode::ColumnRuleMismatch))
@@ -207,12 +210,14 @@ fn describe(
     let label = seen.label();
     match cause {
         Cause::Columns(columns) => {
-            let mut problem = of_columns(connector, columns);
+            let mut problem = undecided::describe(connector, columns, None);
             // Waiting changes would still have the column, so this helps only a table that is not published yet.
-            if !seen.is_published() && names.earlier(seen).iter().any(|it| it.has_column_list) {
+            if !seen.is_published() && names.had_column_list(seen) {
                 let steps = restore_steps(connector, names, seen, None);
                 if !steps.is_empty() {
-                    problem.steps = steps;
+                    // They take the place of the line that hides the columns.
+                    let acceptance = problem.steps.pop();
+                    problem.steps = steps.into_iter().chain(acceptance).collect();
                 }
             }
             problem
@@ -257,58 +262,54 @@ fn describe(
     }
 }
 
-fn of_columns(connector: &SourceConnector, columns: &[UndecidedColumn]) -> Diagnostic {
-    let describe = |UndecidedColumn { path, doubt }: &UndecidedColumn| match doubt {
-        Doubt::WasHidden => format!("column {path} is no longer hidden"),
-        Doubt::Renamed(name) => format!("column {path} was hidden as {name}"),
-        Doubt::MayBeRenamed(name) | Doubt::TookAcceptedName(name) => {
-            format!("column {path} may be the hidden column {name}")
-        }
-        Doubt::MayBeUnlisted => format!("column {path} may have been outside a column list"),
-        Doubt::New => format!("column {path} is new in a table that hides another"),
-        Doubt::HiddenElsewhere(other) => {
-            format!("column {path} has the name of the hidden {other}")
-        }
-    };
-    let paths = Vec::from_iter(columns.iter().map(|it| it.path.as_str()));
-    let summary = some_of(columns.iter().map(describe), DESCRIBED_COLUMNS);
-    let rules = &connector.routing.columns;
-    let mut problem = rules.with_decision(Diagnostic::new(summary), &paths, &paths);
-    for UndecidedColumn { path, doubt } in columns {
-        if let Doubt::TookAcceptedName(hidden) = doubt {
-            problem = problem.detail(format!(
-                "The accept list has {path} for an earlier column, so to publish the values, also take {hidden} out of the rules."
-            ));
-        }
-    }
-    problem.see(COLUMNS_PAGE)
-}
-
 fn of_exclusion(
     connector: &SourceConnector,
     seen: &SeenTable,
     excluded: &ExcludedTable,
 ) -> Diagnostic {
-    let label = seen.label();
+    let label = seen.label().as_str();
     let (schema, table) = &excluded.name;
-    let mut problem = Diagnostic::new(if excluded.oid == seen.oid {
+    let problem = Diagnostic::new(if excluded.is_copy {
+        format!(
+            "{label} was created with exactly the columns of the excluded table {schema}.{table}"
+        )
+    } else if excluded.oid == seen.oid {
         format!("{label} has lost the exclusion that it had as {schema}.{table}")
     } else {
         format!("{label} may be the excluded table {schema}.{table}")
     });
+    let mismatch = &connector.routing.columns.mismatch;
+    keep_table_hidden(connector, problem, &[label])
+        .step(mismatch.accept_step("Or, to publish the table, set this instead", [label]))
+        .see(TABLES_PAGE)
+}
+
+/// Adds the way to publish nothing of the tables with these `labels`.
+pub(super) fn keep_table_hidden(
+    connector: &SourceConnector,
+    problem: Diagnostic,
+    labels: &[&str],
+) -> Diagnostic {
+    const INSTRUCTION: &str = "Keep the table hidden";
     let lists = &connector.tables.tables;
     if lists.include.is_empty() {
-        let value = ColumnMismatch::extended(&lists.exclude, [label.as_str()]);
-        let step = Step::setting("Keep the table hidden", "table.exclude.list", &value);
-        problem = problem.step(step);
-    } else {
-        problem = problem.detail("To keep the table hidden, leave it out of table.include.list.");
+        let value = ColumnMismatch::extended(&lists.exclude, labels.iter().copied());
+        return problem.step(Step::setting(INSTRUCTION, "table.exclude.list", &value));
     }
-    let mismatch = &connector.routing.columns.mismatch;
-    let accept = mismatch.accept_advice([label.as_str()]);
-    problem
-        .detail(format!("To publish the table, {accept} instead."))
-        .see(TABLES_PAGE)
+    let mut others = lists.include.clone();
+    others.retain(|entry| {
+        let name = with_plain_dots(entry.as_str());
+        !labels.iter().any(|label| label.eq_ignore_ascii_case(&name))
+    });
+    let is_still_selected = others
+        .iter()
+        .any(|entry| labels.iter().any(|label| entry.matches(label)));
+    // An empty list would select every table.
+    if others.is_empty() || is_still_selected {
+        return problem.detail("To keep the table hidden, leave it out of table.include.list.");
+    }
+    let value = ColumnMismatch::extended(&others, []);
+    problem.step(Step::setting(INSTRUCTION, "table.include.list", &value))
 }
 
 /// The statements that give the table its column list and its row `filter` again. There are none if that is not

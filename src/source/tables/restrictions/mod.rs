@@ -8,13 +8,16 @@
 //! |---|---|
 //! | `seen` | One table, as a Relation message, a snapshot or the catalog shows it |
 //! | `current` | All selected tables in that form |
-//! | `judge`, `columns` | The rule, without I/O |
-//! | `loss` | What the rule has found, and its remedy |
+//! | `judge`, `columns`, `usage` | The rule, without I/O |
+//! | `copies` | The columns of the excluded tables |
+//! | `undecided` | The columns that are left out, and the lines that decide on them |
+//! | `loss` | The tables that cannot be published, and their remedies |
 //! | `learning` | Adds the names that have passed |
 //! | `stored`, `upgrade` | The names at a start |
 //! | `guard` | Applies all that to a running connector |
 
 mod columns;
+mod copies;
 mod current;
 mod guard;
 mod hiding;
@@ -25,7 +28,9 @@ mod seen;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod undecided;
 mod upgrade;
+mod usage;
 
 pub(super) use current::RestrictionRows;
 pub(crate) use current::Restrictions;
@@ -33,4 +38,5 @@ pub(crate) use guard::{NameGuard, Review};
 pub(crate) use hiding::{Hiding, ProbeChain};
 pub(crate) use loss::LostRestriction;
 pub(crate) use seen::SeenTable;
-pub(crate) use stored::LastListing;
+pub(crate) use stored::{LastListing, Verdict};
+pub(crate) use undecided::{ColumnDecisions, LeftOutColumns};

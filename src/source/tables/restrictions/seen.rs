@@ -1,9 +1,11 @@
 //! One table under whose name rows are published, with what would be hidden of it.
 
-use super::hiding::{Hiding, by_transforms};
+use super::hiding::{Hiding, by_transforms, is_coarsened, is_named_by_rule};
+use super::undecided::UndecidedColumn;
+use super::usage::Usage;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
-use crate::offset::Treatment;
+use crate::offset::{Doubt, Treatment};
 use crate::source::catalog::{Publication, Table};
 use crate::source::resolved::{ColumnRule, ResolvedTable};
 use crate::source::row::{Relation, TableFacts};
@@ -25,6 +27,10 @@ pub(crate) struct SeenTable {
     pub(super) membership: Option<Membership>,
     /// It may be a detached partition. Only a listing under `column.rule.mismatch.strategy=warn` finds that out.
     pub(super) may_be_detached: bool,
+    /// The `columns` are from the same moment as the `catalog`.
+    pub(super) is_listed: bool,
+    pub(super) is_named_by_rule: bool,
+    pub(super) has_change_events: bool,
 }
 
 /// Which of a table's columns can reach Kafka.
@@ -49,6 +55,11 @@ pub(super) struct SeenColumn {
     pub(super) is_chosen: bool,
     /// The accept list has its exact name.
     pub(super) is_accepted: bool,
+    /// Nothing hides a part of it but a transform that coarsens dates.
+    pub(super) is_coarsened: bool,
+    pub(super) usage: Option<Usage>,
+    /// Why it is left out. Only [`SeenTable::without`] sets this.
+    pub(super) doubt: Option<Doubt>,
 }
 
 /// How the publication has a table now.
@@ -140,15 +151,27 @@ impl SeenTable {
             transformed.clone()
         };
         let lists = &connector.routing.columns.filter;
+        let has_change_events = matches!(routing, TableRouting::ChangeEvents(_));
         let mut columns = Vec::new();
         for (at, (column, rule)) in relation.columns.iter().zip(rules).enumerate() {
             let is_left_out = !rule.is_shown && !lists.include.is_empty();
-            let hiding = Hiding::of(rule).max(transformed[at]);
+            let is_coarsened = has_change_events
+                && Hiding::of(rule).max(transformed[at]) == Hiding::Nothing
+                && is_coarsened(connector, column);
+            let by_transform = if is_coarsened {
+                Hiding::Part
+            } else {
+                transformed[at]
+            };
+            let hiding = Hiding::of(rule).max(by_transform);
             let mut included = lists.include.iter();
             columns.push(SeenColumn {
                 name: column.name.clone(),
                 treatment: (!is_left_out).then(|| hiding.treatment()),
-                by_transform: transformed[at],
+                by_transform,
+                is_coarsened,
+                usage: Usage::of(connector, &routing, relation, facts, at),
+                doubt: None,
                 is_key: column.key && relation.replica_identity != b'f',
                 is_accepted: connector
                     .routing
@@ -172,11 +195,26 @@ impl SeenTable {
         };
         Self {
             oid: relation.oid,
+            is_named_by_rule: output == Output::AnyColumn && is_named_by_rule(connector, &names),
+            has_change_events,
             names,
             output,
             columns,
             ..Self::default()
         }
+    }
+
+    /// The table as its records show it while the `undecided` columns are left out.
+    pub(super) fn without(&self, undecided: &[UndecidedColumn]) -> Self {
+        let mut seen = self.clone();
+        for column in &mut seen.columns {
+            if let Some(found) = undecided.iter().find(|found| found.name == column.name) {
+                column.treatment = Some(Treatment::Unlisted);
+                column.is_coarsened = false;
+                column.doubt = Some(found.doubt.clone());
+            }
+        }
+        seen
     }
 
     /// Its own `schema.table`.

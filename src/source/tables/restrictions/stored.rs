@@ -6,6 +6,7 @@ use super::current::{ListedTable, Restrictions};
 use super::judge::Judge;
 use super::loss::{Cause, LostRestriction};
 use super::seen::SeenTable;
+use super::undecided::{ColumnDecisions, LeftOutColumns, UndecidedColumn};
 use crate::common::error::Failure;
 use crate::config::SourceConnector;
 use crate::offset::{
@@ -123,6 +124,10 @@ impl LastListing {
         &self.names
     }
 
+    pub(super) fn is_read(&self) -> bool {
+        !matches!(self.past, Past::Unread)
+    }
+
     /// Whether the offset has anything that can keep a table from being published.
     pub(crate) fn has_restrictions(&self) -> bool {
         self.names.hides_anything()
@@ -138,7 +143,7 @@ impl LastListing {
         publication: &Publication,
     ) -> bool {
         let mut members = publication.tables.values();
-        !matches!(self.past, Past::Unread)
+        self.is_read()
             && (self.has_restrictions()
                 || connector.hides_columns()
                 || connector.hides_by_name()
@@ -156,8 +161,19 @@ impl LastListing {
         Ok(now.losses(connector, self))
     }
 
-    /// The same before a reset of the offset. Their steps leave out the former names, which no later change has, and
-    /// which the next start would take for misspellings.
+    /// Reads the catalog, and returns what a command needs to leave out the undecided columns.
+    pub(crate) async fn decisions(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<ColumnDecisions, Failure> {
+        let now = self.read_present(session, connector, routing).await?;
+        Ok(ColumnDecisions::new(connector, self, &now))
+    }
+
+    /// The losses before a reset of the offset, which would also publish the undecided columns. Their steps leave
+    /// out the former names, which no later change has, and which the next start would take for misspellings.
     pub(crate) async fn losses_before_reset(
         &self,
         session: &Session,
@@ -182,7 +198,15 @@ impl LastListing {
             });
             is_present || !is_remembered
         });
-        Ok(now.losses_since(&advised, self, &names))
+        let Verdict {
+            mut losses,
+            undecided,
+        } = now.verdict_since(&advised, self, &names);
+        for (table, columns) in undecided {
+            let cause = Cause::Columns(columns);
+            losses.push(LostRestriction::of_listed(&advised, &names, table, cause));
+        }
+        Ok(losses)
     }
 
     /// The result is empty if nothing is or was hidden.
@@ -209,7 +233,6 @@ impl LastListing {
         listed: &Restrictions,
     ) -> HiddenNames {
         let mut names = self.names.clone();
-        let checksum = connector.recovery.routing_checksum;
         if names.tables.is_empty() {
             names = self.released.upgrade(connector, listed);
             names.matched.clone_from(&self.names.matched);
@@ -223,10 +246,8 @@ impl LastListing {
                 }
             }
             names = accepted;
-        } else if names.rules != checksum {
-            names.follow_edited_rules(connector, listed);
         }
-        names.rules = checksum;
+        names.rules = connector.recovery.routing_checksum;
         names.follow_restore(listed);
         names.accept_plain_tables(listed);
         names.add_excluded(listed);
@@ -235,29 +256,6 @@ impl LastListing {
 }
 
 impl HiddenNames {
-    /// Taking a column out of a rule is a decision to publish it, unless that looks like a typing error.
-    fn follow_edited_rules(&mut self, connector: &SourceConnector, listed: &Restrictions) {
-        for ListedTable { seen, .. } in listed.with_output() {
-            let table = self.tables.get_mut(seen.label());
-            // A rule also ceases to match if a root is renamed, or a partition is detached.
-            let Some(table) = table.filter(|it| it.roots == seen.names[1..]) else {
-                continue;
-            };
-            for (column, treatment) in seen.shown_columns() {
-                let number = seen.number_in_catalog(&column.name);
-                // A transform that still names the field may miss it because of an unrelated edit.
-                let mut fields = connector.hidden_fields();
-                if let Some(known) = table.columns.get_mut(&column.name)
-                    && !fields.any(|(_, field)| *field == column.name)
-                    && known.treatment != Treatment::Unlisted
-                    && (table.oid != seen.oid || known.number.is_none() || known.number == number)
-                {
-                    known.treatment = known.treatment.min(treatment);
-                }
-            }
-        }
-    }
-
     /// A restored dump has new OIDs, so an excluded table that lacks its name may have been renamed before the dump.
     fn follow_restore(&mut self, listed: &Restrictions) {
         let mut oids = self.tables.values().map(|it| it.oid);
@@ -275,7 +273,7 @@ impl HiddenNames {
 
     /// A published table that has hidden no column so far has only new names that another table hides to answer for.
     fn accept_plain_tables(&mut self, listed: &Restrictions) {
-        let hidden = self.tables.values().flat_map(TableNames::hidden_columns);
+        let hidden = self.tables.values().flat_map(TableNames::names_to_guard);
         let hidden: HashSet<String> = hidden.map(|(name, _)| name.clone()).collect();
         let hiding = self
             .tables
@@ -293,7 +291,8 @@ impl HiddenNames {
             seen.columns.retain(|column| {
                 column.treatment != Some(Treatment::Published)
                     || table.columns.contains_key(&column.name)
-                    || !hidden.contains(&column.name)
+                    || !(hidden.contains(&column.name)
+                        || table.undecided.contains_key(&column.name))
             });
             if table.row_filter.is_none() && seen.is_published() {
                 table.learn_listed(&seen);
@@ -304,41 +303,78 @@ impl HiddenNames {
     }
 }
 
+/// What speaks against publishing the listed tables as they are.
+#[derive(Default)]
+pub(crate) struct Verdict<'l> {
+    pub(crate) losses: Vec<LostRestriction>,
+    /// The tables that are published without these columns.
+    pub(super) undecided: Vec<(&'l ListedTable, Vec<UndecidedColumn>)>,
+}
+
+impl Verdict<'_> {
+    pub(crate) fn left_out(&self) -> LeftOutColumns {
+        let mut left_out = LeftOutColumns::new();
+        for (table, columns) in &self.undecided {
+            let names = columns.iter().map(|column| column.name.clone());
+            left_out.insert(table.seen.oid, names.collect());
+        }
+        left_out
+    }
+}
+
 impl Restrictions {
-    /// Returns the tables that would publish what nobody has decided on.
+    /// Returns the tables that cannot be published, not even without their undecided columns.
     pub(crate) fn losses(
         &self,
         connector: &SourceConnector,
         earlier: &LastListing,
     ) -> Vec<LostRestriction> {
-        if matches!(earlier.past, Past::Unread) {
-            return Vec::new();
-        }
-        self.losses_since(connector, earlier, &earlier.names_at_start(connector, self))
+        self.verdict(connector, earlier).losses
     }
 
-    pub(super) fn losses_since(
+    pub(crate) fn verdict(
+        &self,
+        connector: &SourceConnector,
+        earlier: &LastListing,
+    ) -> Verdict<'_> {
+        if !earlier.is_read() {
+            return Verdict::default();
+        }
+        self.verdict_since(connector, earlier, &earlier.names_at_start(connector, self))
+    }
+
+    pub(super) fn verdict_since(
         &self,
         connector: &SourceConnector,
         earlier: &LastListing,
         names: &HiddenNames,
-    ) -> Vec<LostRestriction> {
+    ) -> Verdict<'_> {
         let judge = Judge::of_listing(connector, names, self);
         let fails = connector.routing.columns.mismatch.fails;
-        let mut losses = Vec::new();
+        let mut verdict = Verdict::default();
         for table in self.with_output().filter(|it| !it.has_no_partition) {
             let seen = &table.seen;
             // With `warn`, the events of an outbox are never held back.
-            let cause = judge.cause(seen).filter(|_| fails || !table.is_outbox);
+            let mut cause = judge.cause(seen).filter(|_| fails || !table.is_outbox);
+            // A migration may still add such a table with its column list, or drop it.
+            let stays_unpublished =
+                !seen.is_published() && (names.had_column_list(seen) || names.is_detached(seen));
+            if !stays_unpublished
+                && let Some(columns) = cause.as_ref().and_then(|cause| cause.left_out(connector))
+            {
+                verdict.undecided.push((table, columns.to_vec()));
+                cause = None;
+            }
             let is_unconfirmed =
                 !table.is_outbox && (earlier.is_lost || earlier.unconfirmed.contains(&seen.oid));
             let causes = cause
                 .into_iter()
                 .chain(is_unconfirmed.then_some(Cause::Unconfirmed));
             for cause in causes {
-                losses.push(LostRestriction::of_listed(connector, names, table, cause));
+                let loss = LostRestriction::of_listed(connector, names, table, cause);
+                verdict.losses.push(loss);
             }
         }
-        losses
+        verdict
     }
 }

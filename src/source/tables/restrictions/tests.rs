@@ -1,10 +1,12 @@
 //! The rule on names, on a catalog that each test writes down.
 
+use super::copies::hash_of_columns;
 use super::current::{ListedTable, Restrictions};
 use super::judge::Judge;
 use super::loss::LostRestriction;
 use super::seen::{Membership, SeenFilter, SeenTable};
 use super::stored::LastListing;
+use super::undecided::{self, left_out_of};
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, HiddenNames, UNKNOWN_OID};
@@ -82,6 +84,7 @@ fn see(connector: &SourceConnector, table: Table) -> SeenTable {
         ..Membership::default()
     };
     SeenTable {
+        is_listed: true,
         catalog,
         membership: Some(membership),
         ..SeenTable::new(connector, routing, &relation, None, &rules, names)
@@ -99,7 +102,12 @@ fn list(connector: &SourceConnector, tables: &[Table]) -> Restrictions {
                 name: ("s".to_owned(), table.names.to_owned()),
                 is_partition: false,
                 is_dropped_by_transform: false,
+                is_copy: false,
             });
+            let hash = hash_of_columns(seen.columns.iter().map(|column| &column.name));
+            listed
+                .excluded_columns
+                .insert(hash, ("s".to_owned(), table.names.to_owned()));
         } else {
             listed.tables.push(ListedTable {
                 seen,
@@ -123,29 +131,51 @@ impl Stored {
 
     fn names(&self) -> HiddenNames {
         let text = self.0.as_deref();
-        text.map_or_else(HiddenNames::default, |it| serde_json::from_str(it).unwrap())
+        HiddenNames::decode(text, true)
     }
 
-    /// Returns why the connector stops. If it does not, the stream passes the `tables`.
+    /// Returns why the connector stops, or what it leaves out. Unless it stops, the stream passes the `tables`.
     fn start(&mut self, properties: &[(&str, &str)], tables: &[Table]) -> String {
         let connector = connector(properties);
         let listed = list(&connector, tables);
         let mut earlier = LastListing::of_first_start();
         earlier.names = self.names();
         let mut names = earlier.names_at_start(&connector, &listed);
-        let losses = listed.losses_since(&connector, &earlier, &names);
-        let stopping = Vec::from_iter(losses.iter().filter(|it| it.stops_connector()));
-        if let Some(stop) = LostRestriction::stop(&connector, &stopping) {
-            let summary = stop.diagnostic().summary;
-            return summary.split_once(": ").unwrap().1.to_owned();
+        let verdict = listed.verdict_since(&connector, &earlier, &names);
+        let mut findings = Vec::new();
+        for loss in verdict.losses.iter().filter(|loss| loss.awaits_decision()) {
+            let summary = LostRestriction::stop(&connector, &[loss])
+                .unwrap()
+                .diagnostic()
+                .summary;
+            let cause = summary.split_once(": ").unwrap().1;
+            if !loss.is_copy() {
+                return format!("stop: {cause}");
+            }
+            names.note_copy(&loss.cause);
+            findings.push(cause.to_owned());
+        }
+        for (_, columns) in &verdict.undecided {
+            findings.push(undecided::describe(&connector, columns, None).summary);
         }
         names.follow(&connector, &listed);
         self.0 = names.encode().map(|it| it.to_string());
-        String::new()
+        findings.join("; ")
     }
 
-    fn stop(&self, properties: &[(&str, &str)], tables: &[Table]) -> String {
+    fn verdict(&self, properties: &[(&str, &str)], tables: &[Table]) -> String {
         self.clone().start(properties, tables)
+    }
+
+    /// The columns that a waiting change of [`ITEM`] with the `streamed` ones lacks, if the table has `present` ones.
+    fn left_out_of_change(&self, streamed: &'static str, present: &'static str) -> String {
+        let connector = connector(&[EXCLUDED]);
+        let seen = SeenTable {
+            is_listed: false,
+            catalog: see(&connector, table(1, "item", present)).catalog,
+            ..see(&connector, table(1, "item", streamed))
+        };
+        left_out_of(&connector, &self.names(), &seen).join(" ")
     }
 
     fn in_another_database(&self) -> Self {
@@ -166,7 +196,7 @@ fn a_connector_that_hides_nothing_stores_nothing_and_never_stops() {
 }
 
 #[test]
-fn each_rule_stops_at_a_renamed_column_until_the_file_decides() {
+fn each_rule_leaves_out_a_renamed_column_until_the_file_decides() {
     for rule in [
         "column.exclude.list",
         "column.mask.with.3.chars",
@@ -175,12 +205,12 @@ fn each_rule_stops_at_a_renamed_column_until_the_file_decides() {
         let old = (rule, "s.item.ssn");
         let stored = Stored::after(&[old], &[ITEM]);
         let renamed = [table(1, "item", "id note tax")];
-        let stop = "column s.item.tax was hidden as ssn";
-        assert_eq!(stored.stop(&[old], &renamed), stop, "{rule}");
-        assert_eq!(stored.stop(&[old, WILDCARD], &renamed), stop, "{rule}");
-        assert_eq!(stored.stop(&[old, (ACCEPT, "s.item.tax")], &renamed), "");
+        let doubt = "column s.item.tax was hidden as ssn";
+        assert_eq!(stored.verdict(&[old], &renamed), doubt, "{rule}");
+        assert_eq!(stored.verdict(&[old, WILDCARD], &renamed), doubt, "{rule}");
+        assert_eq!(stored.verdict(&[old, (ACCEPT, "s.item.tax")], &renamed), "");
         assert_eq!(
-            stored.stop(&[(rule, "s.item.ssn,s.item.tax")], &renamed),
+            stored.verdict(&[(rule, "s.item.ssn,s.item.tax")], &renamed),
             ""
         );
     }
@@ -191,10 +221,13 @@ fn a_renamed_table_keeps_its_hidden_names() {
     let stored = Stored::after(&[EXCLUDED], &[ITEM]);
     let renamed = [table(1, "product", "id note ssn")];
     assert_eq!(
-        stored.stop(&[EXCLUDED], &renamed),
+        stored.verdict(&[EXCLUDED], &renamed),
         "column s.product.ssn is no longer hidden"
     );
-    assert_eq!(stored.stop(&[(EXCLUDED.0, "s.product.ssn")], &renamed), "");
+    assert_eq!(
+        stored.verdict(&[(EXCLUDED.0, "s.product.ssn")], &renamed),
+        ""
+    );
 }
 
 #[test]
@@ -202,11 +235,11 @@ fn a_new_column_needs_a_decision_and_only_once() {
     let mut stored = Stored::after(&[EXCLUDED], &[ITEM]);
     let added = [table(1, "item", "id note ssn tax")];
     assert_eq!(
-        stored.stop(&[EXCLUDED], &added),
+        stored.verdict(&[EXCLUDED], &added),
         "column s.item.tax is new in a table that hides another"
     );
     let warn = ("column.rule.mismatch.strategy", "warn");
-    assert_eq!(stored.stop(&[EXCLUDED, warn], &added), "");
+    assert_eq!(stored.verdict(&[EXCLUDED, warn], &added), "");
     assert_eq!(stored.start(&[EXCLUDED, WILDCARD], &added), "");
     assert_eq!(stored.start(&[EXCLUDED], &added), "");
 }
@@ -215,9 +248,12 @@ fn a_new_column_needs_a_decision_and_only_once() {
 fn a_pattern_counts_only_while_every_hidden_column_exists() {
     let stored = Stored::after(&[EXCLUDED, WILDCARD], &[ITEM]);
     let copied_and_dropped = [table(1, "item", "id note - tax")];
-    assert_ne!(stored.stop(&[EXCLUDED, WILDCARD], &copied_and_dropped), "");
+    assert_ne!(
+        stored.verdict(&[EXCLUDED, WILDCARD], &copied_and_dropped),
+        ""
+    );
     let exact = (ACCEPT, "s.item.tax");
-    assert_eq!(stored.stop(&[EXCLUDED, exact], &copied_and_dropped), "");
+    assert_eq!(stored.verdict(&[EXCLUDED, exact], &copied_and_dropped), "");
 }
 
 #[test]
@@ -227,25 +263,226 @@ fn a_pattern_counts_again_when_the_file_has_caught_up_with_a_migration() {
     let both = [(EXCLUDED.0, "s.item.ssn,s.item.tax"), WILDCARD];
     assert_eq!(renamed.start(&both, &[table(1, "item", "id note tax")]), "");
     assert_eq!(
-        renamed.stop(&both, &[table(1, "item", "id note tax extra")]),
+        renamed.verdict(&both, &[table(1, "item", "id note tax extra")]),
         ""
     );
 
     let dropped = [table(1, "item", "id note -")];
     let added = [table(1, "item", "id note - extra")];
     assert_eq!(stored.start(&[EXCLUDED, WILDCARD], &dropped), "");
-    assert_ne!(stored.stop(&[EXCLUDED, WILDCARD], &added), "");
+    assert_ne!(stored.verdict(&[EXCLUDED, WILDCARD], &added), "");
     assert_eq!(stored.start(&[WILDCARD], &dropped), "");
-    assert_eq!(stored.stop(&[WILDCARD], &added), "");
+    assert_eq!(stored.verdict(&[WILDCARD], &added), "");
 }
 
 #[test]
-fn dropping_a_column_or_the_rule_stops_nothing() {
+fn dropping_a_column_needs_no_decision() {
     let stored = Stored::after(&[EXCLUDED], &[ITEM]);
     for columns in ["id note -", "id - ssn"] {
-        assert_eq!(stored.stop(&[EXCLUDED], &[table(1, "item", columns)]), "");
+        assert_eq!(
+            stored.verdict(&[EXCLUDED], &[table(1, "item", columns)]),
+            ""
+        );
     }
-    assert_eq!(stored.stop(&[], &[ITEM]), "");
+}
+
+#[test]
+fn a_hidden_column_stays_hidden_under_an_older_file() {
+    let truncated = ("column.truncate.to.2.chars", "s.item.ssn");
+    for rule in [EXCLUDED, truncated] {
+        let mut stored = Stored::after(&[rule], &[ITEM]);
+        for older in [&[][..], &[WILDCARD], &[]] {
+            assert_eq!(
+                stored.start(older, &[ITEM]),
+                "column s.item.ssn is no longer hidden"
+            );
+        }
+        assert_eq!(stored.verdict(&[rule], &[ITEM]), "");
+        assert_eq!(stored.verdict(&[(ACCEPT, "s.item.ssn")], &[ITEM]), "");
+    }
+}
+
+#[test]
+fn a_replay_lacks_an_undecided_column_that_was_dropped_since() {
+    let mut stored = Stored::after(&[EXCLUDED], &[ITEM]);
+    assert_ne!(stored.start(&[], &[ITEM]), "");
+    assert_eq!(stored.start(&[], &[table(1, "item", "id note -")]), "");
+    let connector = connector(&[]);
+    assert_eq!(
+        left_out_of(&connector, &stored.names(), &see(&connector, ITEM)),
+        ["ssn"]
+    );
+}
+
+#[test]
+fn an_undecided_column_stays_so_under_any_name_and_concerns_no_other_table() {
+    let mut stored = Stored::after(&[EXCLUDED], &[ITEM]);
+    let added = table(1, "item", "id note ssn tax");
+    assert_ne!(stored.start(&[EXCLUDED], &[added]), "");
+    assert_eq!(
+        stored.verdict(&[EXCLUDED], &[added, table(2, "rate", "id tax")]),
+        "column s.item.tax is new in a table that hides another"
+    );
+    assert_eq!(
+        stored.start(&[EXCLUDED], &[table(1, "item", "id - ssn note")]),
+        "column s.item.note is new in a table that hides another"
+    );
+
+    let mut stored = Stored::after(&[EXCLUDED], &[ITEM]);
+    assert_ne!(
+        stored.start(&[EXCLUDED], &[ITEM, table(2, "backup", "id ssn")]),
+        ""
+    );
+    assert_eq!(
+        stored.start(&[EXCLUDED], &[ITEM, table(2, "backup", "id code")]),
+        "column s.backup.code was hidden as ssn"
+    );
+}
+
+#[test]
+fn a_published_column_stays_published_under_a_new_name() {
+    let stored = Stored::after(&[EXCLUDED], &[ITEM]);
+    assert_eq!(
+        stored.verdict(&[EXCLUDED], &[table(1, "item", "id memo ssn")]),
+        ""
+    );
+    assert_eq!(
+        stored.verdict(&[EXCLUDED], &[table(1, "item", "code note ssn")]),
+        ""
+    );
+    assert_ne!(
+        stored.verdict(&[EXCLUDED], &[table(2, "item", "id memo ssn")]),
+        ""
+    );
+    for (streamed, present, left_out) in [
+        ("id memo ssn", "id memo ssn", ""),
+        ("id memo ssn", "id memo ssn later", ""),
+        ("id memo tax", "id memo tax", "tax"),
+        ("id memo", "id memo -", ""),
+        // Each of these changes may have the hidden values under a name that the published column has now.
+        ("id note memo", "id memo ssn", "memo"),
+        ("id ssn memo", "id memo ssn", "memo"),
+        ("id note ssn memo", "id memo ssn -", "memo"),
+    ] {
+        assert_eq!(
+            stored.left_out_of_change(streamed, present),
+            left_out,
+            "{streamed} / {present}"
+        );
+    }
+}
+
+#[test]
+fn the_first_decision_after_a_dropped_column_brings_the_wildcard_back() {
+    let file = [EXCLUDED, WILDCARD];
+    let mut stored = Stored::after(&file, &[ITEM]);
+    assert_eq!(stored.start(&file, &[table(1, "item", "id note -")]), "");
+    let added = [table(1, "item", "id note - a")];
+    assert_eq!(
+        stored.start(&file, &added),
+        "column s.item.a may have the values of the dropped hidden column ssn"
+    );
+    for decided in [
+        [(EXCLUDED.0, "s.item.ssn,s.item.a"), WILDCARD],
+        [EXCLUDED, (ACCEPT, "s[.]item[.].*,s.item.a")],
+    ] {
+        let mut stored = stored.clone();
+        assert_eq!(stored.start(&decided, &added), "");
+        assert_eq!(
+            stored.start(&decided, &[table(1, "item", "id note - a b")]),
+            ""
+        );
+    }
+}
+
+#[test]
+fn a_table_that_a_rule_names_counts_as_hiding() {
+    for entry in [
+        "s.item.pin",
+        r"s\.(item|other)\.pin",
+        "s[.]item[.](pin|puk)",
+    ] {
+        let file = [(EXCLUDED.0, entry)];
+        let stored = Stored::after(&file, &[ITEM, table(2, "tag", "id")]);
+        assert_eq!(
+            stored.verdict(
+                &file,
+                &[
+                    table(1, "item", "id note ssn pin_code"),
+                    table(2, "tag", "id more")
+                ]
+            ),
+            "column s.item.pin_code is new in a table that hides another",
+            "{entry}"
+        );
+    }
+}
+
+#[test]
+fn a_column_of_the_key_cannot_be_left_out() {
+    let keyed = [EXCLUDED, ("message.key.columns", "s.item:id,tax")];
+    let stored = Stored::after(&keyed, &[ITEM]);
+    assert_eq!(
+        stored.verdict(&keyed, &[table(1, "item", "id note tax extra")]),
+        "stop: column s.item.tax was hidden as ssn"
+    );
+}
+
+#[test]
+fn the_line_that_hides_replaces_a_wildcard_of_the_include_list() {
+    let file = [
+        ("column.include.list", "s.tag.id,s[.]item[.].*"),
+        ("column.mask.with.3.chars", "s.item.ssn"),
+    ];
+    let mut earlier = LastListing::of_first_start();
+    earlier.names = Stored::after(&file, &[ITEM]).names();
+    let connector = connector(&file);
+    let listed = list(&connector, &[table(1, "item", "id note ssn tax")]);
+    let verdict = listed.verdict(&connector, &earlier);
+    let warning = undecided::warning(&connector, &verdict.undecided[0].1, &listed);
+    let lines: Vec<&str> = warning
+        .steps
+        .iter()
+        .map(|step| step.text.as_str())
+        .collect();
+    assert_eq!(
+        lines,
+        [
+            "column.include.list=s.tag.id,s.item.id,s.item.note,s.item.ssn",
+            "column.rule.mismatch.accept.list=s.item.tax"
+        ]
+    );
+}
+
+#[test]
+fn a_new_table_with_the_columns_of_an_excluded_one_is_withheld() {
+    let excluded = ("table.exclude.list", "s.secret");
+    let secret = table(2, "secret", "id token");
+    let mut stored = Stored::after(&[excluded], &[ITEM, secret]);
+    assert_eq!(stored.verdict(&[], &[ITEM, secret]), "");
+    assert_eq!(
+        stored.verdict(
+            &[excluded],
+            &[ITEM, secret, table(3, "other", "id token note")]
+        ),
+        ""
+    );
+    let cause = "s.backup was created with exactly the columns of the excluded table s.secret";
+    assert_eq!(
+        stored.start(&[excluded], &[ITEM, secret, table(3, "backup", "token id")]),
+        cause
+    );
+    let altered = [ITEM, table(3, "backup", "token id note")];
+    assert_eq!(stored.start(&[excluded], &altered), cause);
+    assert_eq!(stored.verdict(&[excluded, (ACCEPT, ".*")], &altered), cause);
+    assert_eq!(
+        stored.verdict(&[excluded, (ACCEPT, "s.backup")], &altered),
+        ""
+    );
+    assert_eq!(
+        stored.verdict(&[(excluded.0, "s.secret,s.backup")], &altered),
+        ""
+    );
 }
 
 #[test]
@@ -253,7 +490,7 @@ fn a_hidden_column_is_caught_under_a_published_name() {
     let stored = Stored::after(&[EXCLUDED, WILDCARD], &[ITEM]);
     for columns in ["id - note", "id ssn note"] {
         assert_eq!(
-            stored.stop(&[EXCLUDED, WILDCARD], &[table(1, "item", columns)]),
+            stored.verdict(&[EXCLUDED, WILDCARD], &[table(1, "item", columns)]),
             "column s.item.note was hidden as ssn"
         );
     }
@@ -272,12 +509,12 @@ fn an_accepted_name_does_not_cover_the_hidden_column_that_takes_it() {
     );
     let taken = [table(1, "item", "id note extra -")];
     assert_eq!(
-        stored.stop(&[EXCLUDED, accepted], &taken),
+        stored.verdict(&[EXCLUDED, accepted], &taken),
         "column s.item.extra may be the hidden column ssn"
     );
-    assert_eq!(stored.stop(&[accepted], &taken), "");
+    assert_eq!(stored.verdict(&[accepted], &taken), "");
     assert_eq!(
-        stored.stop(&[(EXCLUDED.0, "s.item.ssn,s.item.extra"), accepted], &taken),
+        stored.verdict(&[(EXCLUDED.0, "s.item.ssn,s.item.extra"), accepted], &taken),
         ""
     );
 }
@@ -285,7 +522,7 @@ fn an_accepted_name_does_not_cover_the_hidden_column_that_takes_it() {
 #[test]
 fn a_restored_table_is_judged_by_its_names() {
     let stored = Stored::after(&[EXCLUDED, WILDCARD], &[ITEM]).in_another_database();
-    let restored = |columns| stored.stop(&[EXCLUDED, WILDCARD], &[table(9, "item", columns)]);
+    let restored = |columns| stored.verdict(&[EXCLUDED, WILDCARD], &[table(9, "item", columns)]);
     assert_eq!(restored("id note ssn"), "");
     assert_eq!(
         restored("id note tax"),
@@ -301,17 +538,17 @@ fn a_restored_table_is_judged_by_its_names() {
 fn a_later_table_must_not_publish_a_name_that_is_hidden_elsewhere() {
     let first = [ITEM, table(2, "person", "id ssn")];
     let stored = Stored::after(&[EXCLUDED], &first);
-    assert_eq!(stored.stop(&[EXCLUDED], &first), "");
+    assert_eq!(stored.verdict(&[EXCLUDED], &first), "");
     assert_eq!(
-        stored.stop(&[EXCLUDED], &[ITEM, table(3, "tag", "id note")]),
+        stored.verdict(&[EXCLUDED], &[ITEM, table(3, "tag", "id note")]),
         ""
     );
     let copied = [ITEM, table(3, "backup", "id note ssn")];
-    let stop = "column s.backup.ssn has the name of the hidden s.item.ssn";
-    assert_eq!(stored.stop(&[EXCLUDED], &copied), stop);
-    assert_eq!(stored.stop(&[EXCLUDED, (ACCEPT, ".*")], &copied), stop);
+    let doubt = "column s.backup.ssn has the name of the hidden s.item.ssn";
+    assert_eq!(stored.verdict(&[EXCLUDED], &copied), doubt);
+    assert_eq!(stored.verdict(&[EXCLUDED, (ACCEPT, ".*")], &copied), doubt);
     assert_eq!(
-        stored.stop(&[EXCLUDED, (ACCEPT, "s.backup.ssn")], &copied),
+        stored.verdict(&[EXCLUDED, (ACCEPT, "s.backup.ssn")], &copied),
         ""
     );
 }
@@ -326,7 +563,7 @@ fn a_table_keeps_its_names_when_another_takes_its_place() {
     ];
     assert_eq!(stored.start(&warning, &swapped), "");
     assert_eq!(
-        stored.stop(&[EXCLUDED], &swapped),
+        stored.verdict(&[EXCLUDED], &swapped),
         "column s.old.ssn is no longer hidden"
     );
     assert_eq!(stored.start(&warning, &swapped[..1]), "");
@@ -338,9 +575,9 @@ fn a_new_partition_continues_its_root() {
     let first = table(1, "item_1 item", "id note ssn");
     let stored = Stored::after(&[EXCLUDED], &[first]);
     let second = table(2, "item_2 item", "id note ssn");
-    assert_eq!(stored.stop(&[EXCLUDED], &[first, second]), "");
+    assert_eq!(stored.verdict(&[EXCLUDED], &[first, second]), "");
     let replaced = table(2, "item_2 item", "id note tax");
-    assert_ne!(stored.stop(&[EXCLUDED], &[replaced]), "");
+    assert_ne!(stored.verdict(&[EXCLUDED], &[replaced]), "");
 }
 
 #[test]
@@ -351,18 +588,21 @@ fn an_include_list_needs_no_decisions() {
         table(1, "item", "id note tax extra"),
         table(2, "copy", "id ssn"),
     ];
-    assert_eq!(stored.stop(&[included], &later), "");
+    assert_eq!(stored.verdict(&[included], &later), "");
 }
 
 #[test]
 fn a_table_keeps_its_row_filter_unless_the_file_gives_it_up() {
     let mut stored = Stored::after(&[], &[filtered(ITEM)]);
     let replaced = table(2, "item", "id note ssn");
-    assert_eq!(stored.stop(&[], &[filtered(replaced)]), "");
+    assert_eq!(stored.verdict(&[], &[filtered(replaced)]), "");
     for table in [ITEM, replaced] {
-        assert_eq!(stored.stop(&[], &[table]), "s.item has lost its row filter");
+        assert_eq!(
+            stored.verdict(&[], &[table]),
+            "stop: s.item has lost its row filter"
+        );
     }
-    assert_ne!(stored.stop(&[(ACCEPT, ".*")], &[ITEM]), "");
+    assert_ne!(stored.verdict(&[(ACCEPT, ".*")], &[ITEM]), "");
     assert_eq!(stored.start(&[(ACCEPT, "s.item")], &[ITEM]), "");
     assert_eq!(stored.0, None);
 }
@@ -385,16 +625,19 @@ fn an_excluded_table_needs_a_decision_unless_it_takes_a_published_name() {
     let stored = Stored::after(&[excluded], &[ITEM, table(2, "secret", "id token")]);
     let renamed = [ITEM, table(2, "vault", "id token")];
     assert_eq!(
-        stored.stop(&[excluded], &renamed),
-        "s.vault has lost the exclusion that it had as s.secret"
+        stored.verdict(&[excluded], &renamed),
+        "stop: s.vault has lost the exclusion that it had as s.secret"
     );
-    assert_eq!(stored.stop(&[excluded, (ACCEPT, "s.vault")], &renamed), "");
     assert_eq!(
-        stored.stop(&[(excluded.0, "s.secret,s.vault")], &renamed),
+        stored.verdict(&[excluded, (ACCEPT, "s.vault")], &renamed),
         ""
     );
     assert_eq!(
-        stored.stop(&[excluded], &[table(2, "item", "id token")]),
+        stored.verdict(&[(excluded.0, "s.secret,s.vault")], &renamed),
+        ""
+    );
+    assert_eq!(
+        stored.verdict(&[excluded], &[table(2, "item", "id token")]),
         ""
     );
     let restored = [
@@ -402,7 +645,7 @@ fn an_excluded_table_needs_a_decision_unless_it_takes_a_published_name() {
         table(9, "vault", "id token"),
     ];
     assert_eq!(
-        stored.stop(&[excluded], &restored),
-        "s.vault may be the excluded table s.secret"
+        stored.verdict(&[excluded], &restored),
+        "stop: s.vault may be the excluded table s.secret"
     );
 }

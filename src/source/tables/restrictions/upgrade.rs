@@ -69,6 +69,7 @@ impl ReleasedNames {
                         name: name.clone(),
                         is_partition: *is_partition,
                         is_dropped_by_transform: false,
+                        is_copy: false,
                     });
                 }
             }
@@ -144,5 +145,6 @@ fn column_name(treatment: Treatment, number: Option<i16>) -> ColumnName {
         is_former: false,
         is_dropped: false,
         is_accepted: false,
+        is_coarsened: false,
     }
 }

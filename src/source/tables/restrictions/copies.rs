@@ -1,0 +1,35 @@
+//! Recognizes a copy of an excluded table by the names of its columns.
+
+use std::collections::BTreeMap;
+
+use crate::common::error::Failure;
+use crate::common::hash::fnv1a;
+use crate::config::SourceConnector;
+use crate::source::catalog::{Catalog, TableName};
+
+/// The order of the `columns` does not count.
+pub(super) fn hash_of_columns<'c>(columns: impl Iterator<Item = &'c String>) -> u32 {
+    let mut names: Vec<&str> = columns.map(String::as_str).collect();
+    names.sort_unstable();
+    fnv1a(names.join("\0").as_bytes())
+}
+
+/// Returns an excluded table for each [`hash_of_columns`] that one has.
+pub(super) async fn read_excluded_columns(
+    catalog: Catalog<'_>,
+    connector: &SourceConnector,
+) -> Result<BTreeMap<u32, TableName>, Failure> {
+    let filter = &connector.tables;
+    let mut excluded = BTreeMap::new();
+    if connector.change_events.is_none()
+        || (filter.tables.exclude.is_empty() && filter.schemas.exclude.is_empty())
+    {
+        return Ok(excluded);
+    }
+    for (name, columns) in catalog.names(true).await?.tables {
+        if !columns.is_empty() && filter.excludes(&name.0, &name.1) {
+            excluded.insert(hash_of_columns(columns.iter()), name);
+        }
+    }
+    Ok(excluded)
+}
