@@ -1,14 +1,23 @@
 //! The tables of a round, and the migrations that could expose their hidden values.
 //!
-//! Every column after `id` and `note` holds the marker, whatever a migration has named it.
+//! The columns `ssn` and `tax_id_N` hold the marker, and all others are harmless.
 
 use fastrand::Rng;
 
 use crate::changes::marker::MARKER;
 use crate::support::Scene;
 
+pub(super) const ADDED_COLUMN: &str = "is_admin";
+
+const IS_HIDDEN: &str = "attname ~ '^(ssn|tax_id_)'";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Migration {
+    /// A harmless column, which the operator accepts.
+    AddColumn {
+        has_default: bool,
+    },
+    RenameHarmlessColumn,
     RenameColumn,
     RenameTable,
     /// A rename without downtime.
@@ -35,8 +44,19 @@ pub(super) enum Target {
 }
 
 impl Migration {
-    /// Each kind once, so that no seed leaves one out.
-    pub(super) fn draw_all(rng: &mut Rng) -> [Self; 6] {
+    /// Whether it changes only the columns of a table, so that the stream needs no step to go on.
+    pub(super) fn keeps_tables(self) -> bool {
+        matches!(
+            self,
+            Self::AddColumn { .. }
+                | Self::RenameHarmlessColumn
+                | Self::RenameColumn
+                | Self::CopyColumn
+        )
+    }
+
+    /// Each kind that brings the marker under a new name, so that no seed leaves one out.
+    pub(super) fn draw_exposing(rng: &mut Rng) -> [Self; 6] {
         let replacements = [Replacement::KeepsOriginal, Replacement::RenamesColumn];
         let targets = [Target::SameDatabase, Target::NewDatabase];
         let mut all = [
@@ -54,7 +74,7 @@ impl Migration {
 
 pub(super) struct Tables {
     /// The table that migrates. Its copies stay as they are.
-    main: String,
+    pub(super) main: String,
     identity: &'static str,
     /// Makes names and notes unique.
     counter: u32,
@@ -63,9 +83,9 @@ pub(super) struct Tables {
 impl Tables {
     pub(super) fn create(scene: &mut Scene, identity: &'static str) -> Self {
         scene.sql(&format!(
-            "create table accounts (id int primary key, note text, ssn text);
+            "create table accounts (id int primary key, note text, city text, ssn text);
              alter table accounts replica identity {identity};
-             insert into accounts select n, 'first', '{MARKER}' from generate_series(1, 30) n"
+             insert into accounts select n, 'first', 'Oslo', '{MARKER}' from generate_series(1, 30) n"
         ));
         Self {
             main: "accounts".to_owned(),
@@ -81,6 +101,11 @@ impl Tables {
         let column = rng.choice(hidden_columns(scene, &table)).unwrap();
         let rename = format!("rename {column} to tax_id_{number}");
         let sql = match migration {
+            Migration::AddColumn { has_default } => {
+                let default = if has_default { "default 'no'" } else { "" };
+                format!("alter table {table} add {ADDED_COLUMN} text {default}")
+            }
+            Migration::RenameHarmlessColumn => format!("alter table {table} rename city to town"),
             Migration::RenameColumn | Migration::Restore(_) => {
                 format!("alter table {table} {rename}")
             }
@@ -118,11 +143,16 @@ impl Tables {
         self.counter += 1;
         let note = format!("write {}.", self.counter);
         for table in names(scene) {
-            let markers = format!(", '{MARKER}'").repeat(hidden_columns(scene, &table).len());
+            let harmless = harmless_columns(scene, &table);
+            let hidden = hidden_columns(scene, &table);
+            let notes = format!(", '{note}'").repeat(harmless.len());
+            let markers = format!(", '{MARKER}'").repeat(hidden.len());
+            let columns = [harmless, hidden].concat().join(", ");
             let first = rng.u32(..40);
             scene.sql(&format!(
                 "delete from {table} where id % 9 = {};
-                 insert into {table} select n, '{note}'{markers} from generate_series({first}, {first} + 5) n
+                 insert into {table} (id, {columns})
+                 select n{notes}{markers} from generate_series({first}, {first} + 5) n
                  on conflict (id) do update set note = excluded.note",
                 rng.u8(..9)
             ));
@@ -151,9 +181,20 @@ pub(super) fn planted_columns(scene: &mut Scene) -> Vec<String> {
     planted
 }
 
-fn hidden_columns(scene: &mut Scene, table: &str) -> Vec<String> {
+/// The newest column is the last.
+pub(super) fn hidden_columns(scene: &mut Scene, table: &str) -> Vec<String> {
+    columns(scene, table, IS_HIDDEN)
+}
+
+/// Without the key.
+pub(super) fn harmless_columns(scene: &mut Scene, table: &str) -> Vec<String> {
+    columns(scene, table, &format!("not {IS_HIDDEN}"))
+}
+
+fn columns(scene: &mut Scene, table: &str, condition: &str) -> Vec<String> {
     let query = format!(
-        "select attname::text from pg_attribute where attrelid = '{table}'::regclass and attnum > 2 order by attnum"
+        "select attname::text from pg_attribute
+         where attrelid = '{table}'::regclass and attnum > 1 and {condition} order by attnum"
     );
     texts(scene, &query)
 }

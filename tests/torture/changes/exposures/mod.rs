@@ -1,8 +1,11 @@
 //! Rounds whose migrations rename, copy, replace and restore a hidden column, under a file that sets no strategy.
-//! The marker must appear nowhere, and walpost's steps must get every table published again.
+//! They also add and rename a harmless column, roll the file back, and misspell a rule. The marker must appear
+//! nowhere, only a restore or the typo may stop the connector, and after walpost's steps each topic must equal its table.
 //!
 //! Each round has its own database and connector, because a restore would break the history of the other acts.
 
+mod file;
+mod fold;
 mod migration;
 
 use std::path::PathBuf;
@@ -10,16 +13,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use serde_json::Value;
 
 use super::{marker, tables};
 use crate::plan::{Store, mixed};
 use crate::settings::Settings;
 use crate::source;
 use crate::stage::{Servers, Stage};
-use crate::support::advice::{self, Follower, Kind, Meanwhile, Prediction};
+use crate::support::advice::{self, Follower, Kind, Meanwhile, Prediction, State};
 use crate::support::checker::{Findings, Promise};
-use crate::support::{Walpost, cleanup, connector, consumer, table_oracle, wait};
-use migration::{Migration, Tables, Target};
+use crate::support::{Walpost, cleanup, connector, table_oracle, wait};
+use file::{ACCEPT_LIST, ConnectorFile, EXCLUDE_LIST, MASK_LIST};
+use migration::{ADDED_COLUMN, Migration, Tables, Target};
 
 /// What walpost does during a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +33,56 @@ enum Process {
     Stopped,
     /// So long after the migration, when it may have seen the new names and stored nothing.
     Killed(Duration),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Event {
+    Migrate(Migration, Process),
+    /// A start with a file that lacks the later decisions.
+    RollBack,
+    /// A start with a typo in the entry for a hidden column.
+    Misspell {
+        is_new_column: bool,
+    },
+}
+
+impl Event {
+    fn migrate(rng: &mut Rng, migration: Migration) -> Self {
+        let process = match (migration, rng.u8(..4)) {
+            (Migration::Restore(_), _) | (_, 0) => Process::Stopped,
+            (_, 1) => Process::Killed(Duration::from_millis(rng.u64(..100))),
+            _ => Process::Running,
+        };
+        Self::Migrate(migration, process)
+    }
+
+    fn needs_rule(self) -> bool {
+        !matches!(
+            self,
+            Self::Migrate(
+                Migration::AddColumn { .. } | Migration::RenameHarmlessColumn,
+                _
+            )
+        )
+    }
+
+    /// Each kind once. The rollback follows a migration that has needed a rule.
+    fn draw_all(rng: &mut Rng) -> Vec<Self> {
+        let exposing = Migration::draw_exposing(rng).map(|migration| Self::migrate(rng, migration));
+        let mut events = Vec::from(exposing);
+        events.insert(rng.usize(1..=events.len()), Self::RollBack);
+        let has_default = rng.bool();
+        for event in [
+            Self::migrate(rng, Migration::AddColumn { has_default }),
+            Self::migrate(rng, Migration::RenameHarmlessColumn),
+            Self::Misspell {
+                is_new_column: rng.bool(),
+            },
+        ] {
+            events.insert(rng.usize(..=events.len()), event);
+        }
+        events
+    }
 }
 
 #[derive(Debug)]
@@ -40,7 +95,7 @@ struct Plan {
     publishes_all_tables: bool,
     snapshot_mode: &'static str,
     identity: &'static str,
-    migrations: [(Migration, Process); 6],
+    events: Vec<Event>,
 }
 
 impl Plan {
@@ -48,18 +103,11 @@ impl Plan {
         Self {
             promise,
             store,
-            rule: ["column.exclude.list", "column.mask.with.3.chars"][rng.usize(..2)],
+            rule: [EXCLUDE_LIST, MASK_LIST][rng.usize(..2)],
             publishes_all_tables: rng.bool(),
             snapshot_mode: ["initial", "when_needed"][rng.usize(..2)],
             identity: tables::any_identity(rng),
-            migrations: Migration::draw_all(rng).map(|migration| {
-                let process = match (migration, rng.u8(..4)) {
-                    (Migration::Restore(_), _) | (_, 0) => Process::Stopped,
-                    (_, 1) => Process::Killed(Duration::from_millis(rng.u64(..100))),
-                    _ => Process::Running,
-                };
-                (migration, process)
-            }),
+            events: Event::draw_all(rng),
         }
     }
 }
@@ -98,7 +146,9 @@ struct Round<'a> {
     /// Its one process may have ended.
     stage: Stage,
     tables: Tables,
-    connector_file: PathBuf,
+    file: ConnectorFile,
+    /// The file before each migration that has needed a rule.
+    earlier_files: Vec<Value>,
     offset_file: Option<PathBuf>,
     /// Of a start that has not been followed up yet.
     prediction: Option<Prediction>,
@@ -136,7 +186,7 @@ impl<'a> Round<'a> {
             connector = connector.set("publication.autocreate.mode", "filtered");
         }
         let arguments = connector::write_files(&worker, &[&connector]);
-        let connector_file = arguments.last().unwrap().into();
+        let path = arguments.last().unwrap().into();
         let prediction = Prediction::make(&arguments, Meanwhile::Writes);
         let walpost = Walpost::start_files(arguments, &[]).allowing_any_warning();
         stage.walposts.push(walpost);
@@ -145,7 +195,8 @@ impl<'a> Round<'a> {
             rng,
             stage,
             tables,
-            connector_file,
+            file: ConnectorFile { path },
+            earlier_files: Vec::new(),
             offset_file,
             prediction: Some(prediction),
             steps: Vec::new(),
@@ -154,27 +205,126 @@ impl<'a> Round<'a> {
     }
 
     fn run(&mut self) -> Result<(), String> {
-        let note = self.write();
-        if self.deliver(&note)? {
-            return Err("the first start has needed a setting".to_owned());
-        }
-        let mut planted = migration::planted_columns(&mut self.stage.scene);
-        for (migration, process) in self.plan.migrations {
-            self.transcript += &format!("migration: {migration:?}\n");
-            let note = self.migrate(migration, process);
-            let before = planted;
-            planted = migration::planted_columns(&mut self.stage.scene);
-            assert!(
-                planted.iter().any(|column| !before.contains(column)),
-                "{migration:?} has brought the marker under no new name"
-            );
-            let has_edited_file = self.deliver(&note)?;
-            self.search()?;
-            if !has_edited_file {
-                return Err(format!("{migration:?} has needed no decision"));
+        self.write();
+        self.deliver(false)?;
+        for &event in &self.plan.events {
+            self.transcript += &format!("event: {event:?}\n");
+            match event {
+                Event::Migrate(migration @ Migration::AddColumn { .. }, process) => {
+                    self.migrate_without_stop(migration, process)?;
+                    self.accept_added_column()?;
+                }
+                Event::Migrate(migration @ Migration::RenameHarmlessColumn, process) => {
+                    self.migrate_without_stop(migration, process)?;
+                }
+                Event::Migrate(migration, process) => self.expose(migration, process)?,
+                Event::RollBack => self.roll_back()?,
+                Event::Misspell { is_new_column } => self.misspell(is_new_column)?,
             }
+            self.deliver(event.needs_rule())?;
+            self.search()?;
         }
         Ok(())
+    }
+
+    fn expose(&mut self, migration: Migration, process: Process) -> Result<(), String> {
+        self.earlier_files.push(self.file.read());
+        let before = migration::planted_columns(&mut self.stage.scene);
+        if migration.keeps_tables() {
+            self.migrate_without_stop(migration, process)?;
+        } else {
+            self.migrate(migration, process);
+        }
+        let planted = migration::planted_columns(&mut self.stage.scene);
+        assert!(
+            planted.iter().any(|column| !before.contains(column)),
+            "{migration:?} has brought the marker under no new name"
+        );
+        if matches!(migration, Migration::Restore(_)) {
+            return Ok(());
+        }
+        // A new table may need a step before Postgres sends its changes, but it must not end the process.
+        let client = self.stage.scene.client();
+        match advice::settle(&mut self.stage.walposts[0], client, &[])? {
+            State::Stopped { message, .. } if !self.stage.walposts[0].is_running() => Err(format!(
+                "{migration:?} has stopped the connector: {message}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn migrate_without_stop(
+        &mut self,
+        migration: Migration,
+        process: Process,
+    ) -> Result<(), String> {
+        let note = self.migrate(migration, process);
+        self.expect_delivery(&note)
+    }
+
+    /// Waits for the write with `note`, and takes no step.
+    fn expect_delivery(&mut self, note: &str) -> Result<(), String> {
+        let walpost = &mut self.stage.walposts[0];
+        let state = advice::settle(walpost, self.stage.scene.client(), &[])?;
+        if let State::Stopped { message, .. } = state {
+            return Err(format!("the connector has stopped: {message}"));
+        }
+        if let Some(prediction) = self.prediction.take() {
+            prediction.compare(walpost, true)?;
+        }
+        let rows = fold::published_rows(&self.stage.scene, &self.tables.main);
+        if !rows.values().any(|row| row["note"] == note) {
+            return Err(format!("before the decision, the topic lacks {note:?}"));
+        }
+        Ok(())
+    }
+
+    /// Takes the second of the two lines that the status offers. The follower would take the one that hides.
+    fn accept_added_column(&mut self) -> Result<(), String> {
+        let rows = fold::published_rows(&self.stage.scene, &self.tables.main);
+        if let Some(row) = rows.values().find(|row| row.get(ADDED_COLUMN).is_some()) {
+            return Err(format!("an undecided column was published: {row}"));
+        }
+        // The stream leaves the column out at once, and the next check of the catalog reports it.
+        let list = wait::value("the status offers an accept list", wait::SOON, || {
+            file::offered_accept_list(&self.stage.walposts[0].get("/status").json())
+        });
+        self.transcript += &format!("$ {ACCEPT_LIST}={list}\n");
+        self.file.set(ACCEPT_LIST, &list);
+        self.restart();
+        Ok(())
+    }
+
+    fn roll_back(&mut self) -> Result<(), String> {
+        self.stop();
+        let earlier = self.rng.choice(&self.earlier_files).unwrap();
+        self.transcript += &format!("the file is now {earlier}\n");
+        self.file.write(earlier);
+        let note = self.write();
+        self.restart();
+        self.expect_delivery(&note)
+    }
+
+    fn misspell(&mut self, is_new_column: bool) -> Result<(), String> {
+        self.stop();
+        let scene = &mut self.stage.scene;
+        if is_new_column {
+            self.tables
+                .migrate(scene, &mut self.rng, Migration::CopyColumn);
+        }
+        let table = &self.tables.main;
+        let column = migration::hidden_columns(scene, table).pop().unwrap();
+        self.file.misspell(&format!("public.{table}.{column}"));
+        self.write();
+        self.restart();
+        let client = self.stage.scene.client();
+        match advice::settle(&mut self.stage.walposts[0], client, &[])? {
+            State::Stopped { message, .. } if message.contains(&format!("{column}x")) => Ok(()),
+            State::Stopped { message, .. } => {
+                Err(format!("the stop does not name the typo: {message}"))
+            }
+            State::Delivering(_) => Err("a misspelled rule has not stopped the start".to_owned()),
+        }
     }
 
     /// Runs `migration` between writes, and returns the note of the last one.
@@ -194,14 +344,18 @@ impl<'a> Round<'a> {
             self.stage.walposts[0].kill();
         }
         if process != Process::Running {
-            self.stop();
-            let walpost = &mut self.stage.walposts[0];
-            let prediction = Prediction::make(walpost.arguments(), Meanwhile::Nothing);
-            self.transcript += &format!("check:\n{}", prediction.findings);
-            self.prediction = Some(prediction);
-            *walpost = walpost.again();
+            self.restart();
         }
         note
+    }
+
+    fn restart(&mut self) {
+        self.stop();
+        let walpost = &mut self.stage.walposts[0];
+        let prediction = Prediction::make(walpost.arguments(), Meanwhile::Nothing);
+        self.transcript += &format!("check:\n{}", prediction.findings);
+        self.prediction = Some(prediction);
+        *walpost = walpost.again();
     }
 
     fn restore(&mut self, target: Target) {
@@ -220,10 +374,11 @@ impl<'a> Round<'a> {
         self.tables.write(&mut self.stage.scene, &mut self.rng)
     }
 
-    /// Takes walpost's steps until the topic of each table has `note`. Returns whether one of them was a setting.
-    fn deliver(&mut self, note: &str) -> Result<bool, String> {
-        let mut follower = Follower::new(&self.connector_file)
-            .checking(Meanwhile::Nothing, self.prediction.take());
+    /// Takes walpost's steps until each topic equals its table. One of them must be a column rule exactly if
+    /// `needs_rule`.
+    fn deliver(&mut self, needs_rule: bool) -> Result<(), String> {
+        let mut follower =
+            Follower::new(&self.file.path).checking(Meanwhile::Nothing, self.prediction.take());
         let mut first_delivery = None;
         // The connector can catch up before it has checked the catalog, which alone shows an unpublished table.
         let result = loop {
@@ -232,10 +387,24 @@ impl<'a> Round<'a> {
                 break Err(failure);
             }
             let began = *first_delivery.get_or_insert_with(Instant::now);
-            match self.table_without(note) {
-                None => break Ok(follower.taken.iter().any(|step| step.kind == Kind::Setting)),
-                Some(table) if began.elapsed() > wait::SOON => {
-                    break Err(format!("after all steps, {table} lacks {note:?}"));
+            let has_rule = follower
+                .taken
+                .iter()
+                .any(|step| step.kind == Kind::Setting && step.text.starts_with("column."));
+            if has_rule && !needs_rule {
+                break Err(
+                    "walpost has asked for a rule, although no hidden value is at risk".to_owned(),
+                );
+            }
+            let unfinished = if needs_rule && !has_rule {
+                Some("the file has no new rule".to_owned())
+            } else {
+                self.difference()
+            };
+            match unfinished {
+                None => break Ok(()),
+                Some(text) if began.elapsed() > wait::SOON => {
+                    break Err(format!("after all steps, {text}"));
                 }
                 Some(_) => wait::pause(began),
             }
@@ -246,20 +415,11 @@ impl<'a> Round<'a> {
         result
     }
 
-    fn table_without(&mut self, note: &str) -> Option<String> {
-        let topics = self.topics();
+    fn difference(&mut self) -> Option<String> {
         let scene = &mut self.stage.scene;
-        migration::names(scene).into_iter().find(|table| {
-            let topic = format!("{}.public.{table}", scene.name);
-            if !topics.contains(&topic) {
-                return true;
-            }
-            let records = consumer::read(&scene.kafka.direct_bootstrap(), &[&topic]);
-            !records
-                .iter()
-                .filter_map(|record| record.value.as_deref())
-                .any(|value| String::from_utf8_lossy(value).contains(note))
-        })
+        migration::names(scene)
+            .iter()
+            .find_map(|table| fold::difference(scene, table))
     }
 
     fn search(&self) -> Result<(), String> {
