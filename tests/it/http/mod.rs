@@ -7,6 +7,7 @@ pub(crate) mod page;
 mod page_connector;
 mod peers;
 mod probes;
+mod rebinding;
 pub(crate) mod rest;
 mod restart;
 mod salts;
