@@ -1,5 +1,5 @@
-//! With a file that sets no strategy, walpost stops before it publishes a name that nobody has decided on. The
-//! printed steps resume delivery without a lost change.
+//! With a file that sets no strategy, walpost publishes no name that nobody has decided on. It leaves the column out,
+//! or else stops. The printed steps end either without a lost change.
 
 mod columns;
 mod restores;
@@ -15,9 +15,10 @@ use super::{connector, json, summary, tail, topic};
 use crate::support::advice::{Kind, Step, exit_message, wait_for_disconnect};
 use crate::support::command::{Finished, PAYLOAD_MARKER as SECRET, run_files};
 use crate::support::consumer::{self, Isolation};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, wait};
 
 const STOPS: &str = "walpost stops before it publishes a hidden value";
+const UNDECIDED: &str = "column_undecided";
 const STRATEGY: &str = "column.rule.mismatch.strategy";
 const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
 const EXCLUDE_LIST: &str = "column.exclude.list";
@@ -91,7 +92,7 @@ impl Site {
     /// A migration that renames a published column or replaces a table leaves stale records, which walpost reports.
     fn spawn(&self) -> Walpost {
         Walpost::start(&self.worker, &[&self.connector])
-            .allowing_codes(&["rows_changed_without_events"])
+            .allowing_codes(&["rows_changed_without_events", UNDECIDED])
     }
 
     #[track_caller]
@@ -112,6 +113,22 @@ impl Site {
 
     fn run(&self, words: &[&str]) -> Finished {
         run_files(words, &self.worker, &[&self.connector])
+    }
+
+    /// Runs a command that asks the running `walpost`.
+    fn ask(&self, walpost: &mut Walpost, words: &[&str]) -> Finished {
+        let url = format!("127.0.0.1:{}", walpost.port());
+        self.run(&[words, &["--url", &url]].concat())
+    }
+
+    /// Restarts the process with a further `line` in its file.
+    #[track_caller]
+    fn decide(&mut self, walpost: Walpost, line: &str) -> Walpost {
+        self.stop(walpost);
+        self.paste(line);
+        let mut walpost = self.start();
+        assert_eq!(undecided_problem(&mut walpost), None);
+        walpost
     }
 
     /// Waits until the process stops because of `cause`, and returns its error.
@@ -167,23 +184,63 @@ impl Site {
     }
 }
 
-/// The line of the only step of an `error`, which is either logged or printed.
+/// The two lines that decide on a column or a table.
+#[derive(Debug, PartialEq)]
+struct Decision {
+    hide: String,
+    publish: String,
+}
+
+fn undecided_problem(walpost: &mut Walpost) -> Option<Value> {
+    let status = walpost.get("/status").json();
+    let problems = status["verdict"]["connectors"][0]["problems"].as_array()?;
+    let problem = problems
+        .iter()
+        .find(|problem| problem["code"] == UNDECIDED)?;
+    assert_eq!(status["verdict"]["level"], "attention");
+    Some(problem.clone())
+}
+
+/// Waits until the status asks for a decision because of `cause`.
 #[track_caller]
-fn setting_in(error: &str) -> String {
+fn wait_undecided(walpost: &mut Walpost, cause: &str) -> Decision {
+    walpost.check_catalog();
+    let problem = wait::value(cause, wait::SOON, || {
+        undecided_problem(walpost).filter(|problem| problem.to_string().contains(cause))
+    });
+    let [hide, publish] = Step::listed_in(&problem).try_into().unwrap();
+    assert!(!hide.is_manual && publish.is_manual, "{problem}");
+    Decision {
+        hide: hide.text,
+        publish: publish.text,
+    }
+}
+
+/// The lines of an `error`, which is either logged or printed.
+fn settings_in(error: &str) -> Vec<String> {
     let mut steps = Step::logged_in(error);
     steps.extend(Step::printed_in(error));
     steps.retain(|step| step.kind == Kind::Setting);
-    steps.dedup_by(|one, other| one.text == other.text);
-    assert_eq!(steps.len(), 1, "{error}");
-    steps.remove(0).text
+    steps.into_iter().map(|step| step.text).collect()
 }
 
-/// The line that an `error` offers instead of its step.
+/// The line of an `error` that keeps the values hidden.
+#[track_caller]
+fn setting_in(error: &str) -> String {
+    let first = settings_in(error).into_iter().next();
+    first.unwrap_or_else(|| panic!("no setting is in {error}"))
+}
+
+/// The line that an `error` offers instead of its first step.
 #[track_caller]
 fn alternative_in(error: &str) -> String {
     let words: Vec<&str> = error.split_whitespace().collect();
-    let offer = words
+    words
         .windows(3)
-        .find(|words| words[0] == "set" && words[2].starts_with("instead"));
-    offer.unwrap_or_else(|| panic!("no alternative is in {error}"))[1].to_owned()
+        .find(|words| {
+            words[0] == "set" && words[1].contains('=') && words[2].starts_with("instead")
+        })
+        .map(|words| words[1].to_owned())
+        .or_else(|| settings_in(error).into_iter().nth(1))
+        .unwrap_or_else(|| panic!("no alternative is in {error}"))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{STOPS, Site, setting_in};
+use super::{STOPS, Site, setting_in, wait_undecided};
 use crate::commands::init_for::prepare;
 use crate::support::advice::Follower;
 use crate::support::connector::write_files;
@@ -40,7 +40,7 @@ fn assert_both_rows_lack_the_column(site: &Site) {
 }
 
 #[test]
-fn the_snapshot_of_when_needed_waits_for_a_decision() {
+fn the_snapshot_of_when_needed_leaves_out_an_undecided_column() {
     let mut site = restored("when_needed");
     site.set("snapshot.mode", "when_needed");
     let files = write_files(&site.worker, &[&site.connector]);
@@ -50,7 +50,7 @@ fn the_snapshot_of_when_needed_waits_for_a_decision() {
     let transcript = &follower.transcript;
     assert!(status.is_ok(), "{status:?}\n{transcript}");
     assert!(
-        transcript.contains(STOPS) && transcript.contains(CAUSE),
+        !transcript.contains(STOPS) && transcript.contains(CAUSE),
         "{transcript}"
     );
     assert_both_rows_lack_the_column(&site);
@@ -79,10 +79,10 @@ fn assert_interrupted_reset_keeps_the_names(site: &mut Site, records: &[Record])
         .iter()
         .any(|record| record.value.is_some() && !record.key_text().contains("walpost_tables_of"));
     if !has_offset {
-        site.run(&["check"]).expect(2).says(&[CAUSE]);
+        site.run(&["check"]).expect(0).says(&[CAUSE]);
     }
     site.run(&["offsets", "reset"]).expect(0);
-    site.run(&["check"]).expect(2).says(&[CAUSE]);
+    site.run(&["check"]).expect(0).says(&[CAUSE]);
     site.worker = worker;
 }
 
@@ -108,11 +108,9 @@ fn the_names_outlast_a_reset_of_the_offset() {
         for written in before + 1..records.len() {
             assert_interrupted_reset_keeps_the_names(&mut site, &records[..written]);
         }
-        site.run(&["check"]).expect(2).says(&[CAUSE]);
-        let error = site.expect_failed_start(CAUSE);
-
-        site.paste(&setting_in(&error));
+        site.run(&["check"]).expect(0).says(&[CAUSE]);
         let mut walpost = site.start();
+        wait_undecided(&mut walpost, CAUSE);
         assert_both_rows_lack_the_column(&site);
         walpost.stop();
     }

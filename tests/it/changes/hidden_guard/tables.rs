@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{EXCLUDE_LIST, ITEM, Site, TABLE_LIST, alternative_in, setting_in};
+use super::{EXCLUDE_LIST, ITEM, Site, TABLE_LIST, alternative_in, setting_in, wait_undecided};
 use crate::support::advice::{Kind, Step, paste, settle};
 use crate::support::consumer::numbers;
 use crate::support::{Postgres, Scene, Walpost, wait};
@@ -150,15 +150,15 @@ fn an_outbox_that_was_replaced_without_its_row_filter_is_recovered_under_the_fil
 }
 
 #[test]
-fn a_table_that_was_replaced_without_its_column_list_stops_until_a_rule_hides_the_column() {
+fn a_table_that_was_replaced_without_its_column_list_leaves_out_the_column() {
     let mut site = restricted("column_list", "item (id, note)");
-    let walpost = site.start();
+    let mut walpost = site.start();
     replace_item(&mut site);
     site.sql("insert into item values (2, 'b', $secret)");
-    let error = site.expect_stop(walpost, "column public.item.ssn");
+    let decision = wait_undecided(&mut walpost, "column public.item.ssn");
+    assert_eq!(site.changes("item"), "r1 c2");
 
-    site.paste(&setting_in(&error));
-    let mut walpost = site.start();
+    let mut walpost = site.decide(walpost, &decision.hide);
     assert_eq!(
         site.rows("item"),
         json!([{"id": 1, "note": "a"}, {"id": 2, "note": "b"}])
@@ -209,6 +209,37 @@ fn a_renamed_excluded_table_stops_until_the_file_excludes_or_accepts_it() {
 }
 
 #[test]
+fn a_copy_of_an_excluded_table_is_withheld_until_the_file_decides() {
+    let mut site = excluding("copied_table");
+    site.create_topic("backup");
+    let mut walpost = site.start();
+    // No listing sees the columns that the excluded table has when it is copied.
+    site.sql(
+        "alter table private add pin text; create table backup as table private;
+         alter table backup add primary key (id); insert into item values (1)",
+    );
+    let cause =
+        "public.backup was created with exactly the columns of the excluded table public.private";
+    wait_undecided(&mut walpost, cause);
+    site.stop(walpost);
+    site.sql("alter table backup drop pin; insert into backup values (2, 'b', $secret); update backup set ssn = null");
+    let mut walpost = site.start();
+    let decision = wait_undecided(&mut walpost, cause);
+    assert_eq!(
+        decision.hide,
+        "table.exclude.list=public.private,public.backup"
+    );
+    assert_eq!(site.changes("item"), "c1");
+    assert_eq!(site.changes("backup"), "");
+
+    let mut walpost = site.decide(walpost, &decision.publish);
+    site.scene.tail("public.backup").at_least(2);
+    assert_eq!(site.changes("backup"), "r1 r2");
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
 fn an_excluded_table_that_is_swapped_in_for_a_published_one_needs_no_decision() {
     let mut site = excluding("swapped_in");
     site.sql("update private set ssn = null");
@@ -239,8 +270,8 @@ fn an_empty_table_that_becomes_a_partition_stops_nothing() {
     site.stop(walpost);
 
     site.sql("create table item_2 (like item including all)");
-    let mut walpost = site.start().allowing_codes(&["column_rule_mismatch"]);
-    walpost.wait_complaint(&["public.item_2.ssn", "stops before its next change"]);
+    let mut walpost = site.start();
+    wait_undecided(&mut walpost, "public.item_2.ssn");
     site.sql("alter table item attach partition item_2 for values in (2)");
     site.sql("insert into item values (2, 'b', $secret)");
     site.scene.tail("public.item_2").at_least(1);
