@@ -30,13 +30,13 @@ pub(in super::super) static OWN: Family = Family {
             "column.rule.mismatch.strategy",
             Kind::Choice(&["fail", "warn"]),
             "fail",
-            "Whether the connector stops or only warns before it [publishes a hidden value](hide-columns.md#stop-before-a-hidden-value).",
+            "With `fail`, the connector leaves out [undecided columns](change-events-tables.md#undecided-columns), and stops if it cannot. With `warn`, it publishes them.",
         ),
         works(
             "column.rule.mismatch.accept.list",
             Kind::Regexes,
             "",
-            "Columns, as `schema.table.column`, that may be published although they would stop the connector. A \
+            "Columns, as `schema.table.column`, that may be published although they would be left out or stop the connector. A \
              `schema.table` may be published without its row filter or its exclusion.",
         ),
         works(

@@ -230,7 +230,7 @@ pub(super) static CHANGED_DEFAULTS: &[ChangedDefault] = &[
         ..OF_DEBEZIUM_AND_0_9
     },
     ChangedDefault {
-        now: "the connector stops at a new or renamed column or table that could expose hidden values",
+        now: "the connector leaves out a new or renamed column or table that could expose hidden values, or stops",
         before: "publishes those values",
         lines: Lines::OfConnector(&[("column.rule.mismatch.strategy", "warn")]),
         cases: |facts| {
