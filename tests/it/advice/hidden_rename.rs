@@ -1,4 +1,4 @@
-//! With the file of `init` for change events, `check` predicts the stop at a renamed hidden column.
+//! With the file of `init` for change events, `check` predicts that a renamed hidden column is left out.
 
 use super::{check, edit};
 use crate::commands::init::{fresh, init, start};
@@ -17,6 +17,9 @@ fn check_and_a_start_agree_on_a_hidden_column_that_was_renamed_during_a_stop() {
 
     scene.sql("alter table item rename ssn to tax_id; update item set note = 'b'");
     let cause = "column public.item.tax_id";
-    check(&scene).expect(2).says(&[cause]);
-    walpost.again().expect_exit(2, &[cause]);
+    check(&scene).expect(0).says(&[cause]);
+    let mut walpost = walpost.again().allowing_any_warning();
+    walpost.wait_complaint(&["column_undecided", cause]);
+    walpost.wait_streaming();
+    walpost.stop();
 }

@@ -263,7 +263,7 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
         wait_attention(&mut walpost, "column public.old.ssn is no longer hidden");
         wait_attention(
             &mut walpost,
-            "item_b.card is no longer hidden, so walpost does not add the table",
+            "item_b.card is no longer hidden, column public.item_b.ssn is no longer hidden, so walpost does not add",
         );
         assert_eq!(summary(tail(&scene, "old").complete()), "");
         assert_eq!(rows(&scene, "item_b"), [masked(4)]);
@@ -491,14 +491,13 @@ fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_ro
     // Nothing tells a detached partition from a copy of its root.
     let undecided = ["item_c", "item_d", "copied"].map(|it| format!("public.{it}.ssn"));
     let undecided = undecided.each_ref().map(String::as_str);
-    Walpost::start(&scene.worker(), &[&connector]).expect_exit(2, &undecided);
+    run_files(&["check"], &scene.worker(), &[&connector])
+        .expect(0)
+        .says(&undecided);
     let preview = run_files(&["preview"], &scene.worker(), &[&connector]).expect(0);
     assert!(!preview.stdout.contains("marker"), "{preview:?}");
-    preview.says(&["public.item_c is left out"]);
-    let only_withheld = connector.clone().set("table.include.list", "public.copied");
-    let preview = run_files(&["preview"], &scene.worker(), &[&only_withheld]).expect(0);
-    assert!(!preview.text().contains("no rows"), "{preview:?}");
-    preview.says(&["public.copied is left out"]);
+    assert!(preview.stdout.contains("public.copied"), "{preview:?}");
+    assert!(!preview.stdout.contains(r#""ssn""#), "{preview:?}");
 
     let connector = connector
         .set(

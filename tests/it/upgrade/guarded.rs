@@ -45,7 +45,7 @@ fn deployment(scene: Scene) -> Outbox {
 
 /// Only the recordings of 0.9.0 and earlier have the doubt, because a later start takes a snapshot instead.
 fn run_a_listing(it: &mut Outbox, has_doubt: bool) {
-    let mut walpost = it.start();
+    let mut walpost = it.start().allowing_codes(&["column_undecided"]);
     it.catch_up();
     list_tables(&it.scene, &mut walpost);
     if has_doubt {
@@ -79,10 +79,6 @@ fn what_any_release_kept_out_of_kafka_stays_out() {
              insert into people values (2, 'hidden');
              alter table people drop shown",
         );
-        let advice = "column.exclude.list=public.people.secret,public.people.shown";
-        it.spawn().expect_exit(2, &[advice]);
-
-        let mut it = it.set("column.exclude.list", "public.people.(secret|shown)");
         let recorded = std::fs::read_to_string(&file).unwrap();
         run_a_listing(&mut it, recorded.contains("unknown_rules"));
         let records = it.scene.records("public.people");
