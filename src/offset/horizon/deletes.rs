@@ -15,7 +15,7 @@ const TABLES_KEPT: usize = 200;
 /// 0.10.0 and earlier cover only the tables that `sql/cleanup.sql` cleans up.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeleteStatistics {
-    /// When the server's statistics were last reset, which a crash also does. Each server has its own value.
+    /// When the server's statistics were last reset, which a crash also does.
     pub(crate) reset_us: i64,
     /// The number of deleted rows in all those tables.
     pub(crate) total: u64,
@@ -82,7 +82,9 @@ impl Horizon {
             .keys()
             .chain(before.unexplained.keys())
             .any(|table| now.unexplained_of(*table) > before.unexplained_of(*table));
-        has_risen || (!has_same_wal && had_unexplained)
+        // A standby that began as a copy of the stopped primary has the same time of the reset, and older counts.
+        let has_older_counts = !has_same_wal || now.total < before.total;
+        has_risen || (has_older_counts && had_unexplained)
     }
 
     /// The stored statistics of deleted outbox rows, if they date from the LSN of `sample` or
@@ -178,6 +180,9 @@ mod tests {
             // A restored disk has older statistics.
             ((1, 5, 0), Some((1, 5, 0)), false, true),
             ((1, 5, 5), Some((1, 3, 3)), false, false),
+            // So has a standby that was copied from such a disk.
+            ((1, 5, 0), Some((1, 0, 0)), true, true),
+            ((1, 5, 5), Some((1, 0, 5)), true, false),
             // A crash or a failover.
             ((1, 5, 0), Some((2, 0, 0)), true, true),
             ((1, 5, 5), Some((2, 0, 5)), true, false),
