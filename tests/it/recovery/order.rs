@@ -105,6 +105,14 @@ fn marking_other_rows_leaves_an_unsent_row_its_commit_timestamp() {
     overlap(&mut outbox, "null");
     outbox.run(&["recover"]).expect(0);
     outbox.assert_exactly([3, 6, 9]);
+
+    // The application's own update gives the row that was committed first the later timestamp.
+    outbox.scene.drop_slot();
+    overlap(&mut outbox, "null");
+    let update = "update outbox set type = 'U' where seq = (select max(seq) from outbox)";
+    outbox.scene.sql(update);
+    outbox.run(&["recover"]).expect(3).says(&UNKNOWN_ORDER);
+    outbox.assert_exactly([3, 6, 9]);
 }
 
 #[test]

@@ -112,17 +112,38 @@ pub(crate) fn is_known_to_follow(
     }
     let table = &tables[row.table];
     let (row, previous) = (&row.order, &previous.order);
-    if is_one_transaction(row, previous, table, rules) {
+    let may_be_updated = marking_may_hide_update(row, previous, table);
+    if !may_be_updated && is_one_transaction(row, previous, table, rules) {
         return true;
     }
     if known.is_lt() {
         return false;
     }
-    if known.is_gt() && !may_hide_update(row, previous, table, rules) {
+    if known.is_gt() && !may_be_updated && !may_hide_update(row, previous, table, rules) {
         return true;
     }
     (columns.sequence_is_named && compare(row.sequence, previous.sequence).is_gt())
         || follows_by_version(row, previous, table, columns)
+}
+
+/// Whether the unsent `row` may have been committed before `previous`, and updated afterwards. The statistics cannot
+/// tell such an update from a marker. It gives the row a later transaction id, and leaves its time.
+fn marking_may_hide_update(row: &Order, previous: &Order, table: &TableRules) -> bool {
+    if !table.gap.is_unsent || row.xid < previous.xid {
+        return false;
+    }
+    let is_same_commit =
+        row.xid == previous.xid || (row.commit_us.is_some() && row.commit_us == previous.commit_us);
+    if is_same_commit {
+        return row.place.command != previous.place.command
+            && compare(row.time_us, previous.time_us).is_lt();
+    }
+    if row.time_us.is_none() {
+        // `Precedence` notices an update that contradicts a sequence.
+        return row.sequence.is_none();
+    }
+    compare(row.time_us, previous.time_us).is_lt()
+        || (!table.time_is_local && row.time_us < previous.commit_us)
 }
 
 /// Whether the commit timestamp of `row` may be that of an update which the statistics have lost. [`Precedence`]
@@ -323,6 +344,35 @@ impl LastEvents {
 mod tests {
     use super::*;
     use crate::common::xid::FullXid;
+
+    #[test]
+    fn an_unsent_row_follows_another_only_if_no_update_explains_its_commit() {
+        let previous = Order {
+            xid: FullXid::new(105),
+            commit_us: Some(50),
+            time_us: Some(30),
+            ..Order::default()
+        };
+        for (name, xid, time_us, is_unsent, expected) in [
+            ("inserted after the commit", 106, Some(55), true, false),
+            ("inserted before it", 106, Some(40), true, true),
+            ("inserted first", 106, Some(20), true, true),
+            ("began first, committed last", 104, Some(20), true, false),
+            ("undated", 106, None, true, true),
+            ("without marking", 106, Some(20), false, false),
+        ] {
+            let mut table = TableRules::default();
+            table.gap.is_unsent = is_unsent;
+            let row = Order {
+                xid: FullXid::new(xid),
+                commit_us: Some(60),
+                time_us,
+                ..Order::default()
+            };
+            let found = marking_may_hide_update(&row, &previous, &table);
+            assert_eq!(found, expected, "{name}");
+        }
+    }
 
     #[test]
     fn lost_statistics_do_not_show_that_a_row_was_never_updated() {
