@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::deleted_at_once::has_possible_loss;
 use crate::postgres::failover::wait_replayed;
+use crate::support::connector::write_files;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::postgres::Shutdown;
 use crate::support::verification::{summary, through_now, unix_seconds};
-use crate::support::{Postgres, consumer, scene, wait};
+use crate::support::{Postgres, Walpost, consumer, scene, wait};
 
 const MAY_LACK: &str = "may lack rows of the gap";
 
@@ -82,6 +83,24 @@ fn a_failover_while_idle_leaves_a_possible_loss_only_if_the_offset_has_recorded_
         assert_eq!(has_possible_loss(&mut walpost), has_deletes);
         outbox.assert_exactly(1..=4);
     }
+}
+
+#[test]
+fn a_long_transaction_leaves_a_possible_loss_because_its_session_reports_no_delete() {
+    let mut outbox = Outbox::on("deletes", Postgres::at_least(15, &[]), "outbox.sql").plain();
+    outbox.deliver(1..=1);
+    outbox.scene.drop_slot();
+    outbox.insert(2..=3);
+    let mut session = outbox.scene.connect();
+    let sql = "begin; delete from outbox where version = 2; commit; begin";
+    session.batch_execute(sql).unwrap();
+    let files = write_files(&outbox.worker, &[&outbox.connector]);
+    let mut walpost = Walpost::start_files(files, &[("WALPOST_SKIP_STATISTICS_WAIT", "false")])
+        .allowing_any_warning();
+    walpost.wait_streaming();
+    walpost.wait_complaint(&["in a long transaction"]);
+    assert!(has_possible_loss(&mut walpost));
+    outbox.assert_exactly([1, 3]);
 }
 
 #[test]

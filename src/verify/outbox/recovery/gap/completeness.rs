@@ -5,7 +5,9 @@
 use tokio::time::{Instant, sleep_until};
 
 use super::bound::select_gap;
-use super::deletes::{CleanedTable, find_deletes, lacks_row_of_newest_record};
+use super::deletes::{
+    CleanedTable, find_deletes, find_unreported_session, lacks_row_of_newest_record,
+};
 use crate::common::error::{Class, Failure};
 use crate::common::text::rfc3339;
 use crate::config::SourceConnector;
@@ -168,13 +170,28 @@ impl<'r> Completeness<'r> {
         {
             return Ok(None);
         }
-        let until = if waits && !skips_wait() {
+        let waits = waits && !skips_wait();
+        let until = if waits {
             self.began + STATISTICS_DELAY
         } else {
             self.began
         };
-        let has_deletes = self.has_counted_deletes(comparison, until).await?;
-        Ok(has_deletes.then(|| COUNTED_DELETES.to_owned()))
+        if self.has_counted_deletes(comparison, until).await? {
+            return Ok(Some(COUNTED_DELETES.to_owned()));
+        }
+        if !waits {
+            return Ok(None);
+        }
+        let unreported = find_unreported_session(comparison).await?;
+        if self.has_counted_deletes(comparison, until).await? {
+            return Ok(Some(COUNTED_DELETES.to_owned()));
+        }
+        Ok(unreported.map(|pid| {
+            format!(
+                "the outbox may lack rows of the gap: the server's statistics lack any earlier deletes of the \
+                 session with pid {pid}, which is in a long transaction"
+            )
+        }))
     }
 
     async fn has_counted_deletes(

@@ -12,9 +12,10 @@
 //! session's next transaction. That lag or a reset can hide the deletes of a table without a delivered event.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use rdkafka::Message as _;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::common::error::Failure;
 use crate::offset::DeleteStatistics;
@@ -36,6 +37,15 @@ const LATE_STATISTICS: &str = "a cleanup has removed its last delivered event, a
 
 const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and the server's \
     statistics do not reach back to the offset, so other deletes would go unnoticed";
+
+/// The open transactions of the application's sessions that may delete from the `{tables}`. Every role can read these
+/// columns.
+const OPEN_TRANSACTIONS: &str = "SELECT l.pid, l.virtualxid FROM pg_locks l JOIN pg_stat_activity a USING (pid) \
+    WHERE l.locktype = 'virtualxid' AND l.virtualxid = l.virtualtransaction AND a.datname = current_database() \
+    AND l.pid <> pg_backend_pid() AND split_part(a.application_name, ' ', 1) <> 'walpost' \
+    AND EXISTS (SELECT FROM unnest('{{tables}}'::oid[]) t WHERE has_table_privilege(a.usesysid, t, 'DELETE'))";
+
+const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An outbox table whose cleanup job may have deleted the row of the last delivered event. A
 /// recovery must still check that nothing else has deleted undelivered rows.
@@ -181,6 +191,46 @@ async fn has_unreported_deletes(
     sleep_until(since + STATISTICS_DELAY).await;
     let counted = counted_changes(session, &Vec::from_iter(table.member_oids())).await?;
     Ok(counted.is_none_or(|counts| counts.deletes > 0))
+}
+
+/// A session reports its deletes to the statistics only between transactions. This waits for those that are open now,
+/// and returns the pid of a session whose transaction outlasts the wait.
+pub(super) async fn find_unreported_session(
+    comparison: &mut Comparison,
+) -> Result<Option<String>, Failure> {
+    let oids: Vec<String> = comparison
+        .tables
+        .iter()
+        .map(|table| table.oid().to_string())
+        .collect();
+    let sql = OPEN_TRANSACTIONS.replace("{tables}", &oids.join(","));
+    let session = &comparison.router.session;
+    let deadline = Instant::now() + STATISTICS_DELAY;
+    let mut open = read_open_transactions(session, &sql).await?;
+    while !open.is_empty() && Instant::now() < deadline {
+        let current = read_open_transactions(session, &sql).await?;
+        open.retain(|transaction, _| current.contains_key(transaction));
+        // This also gives the sessions of the ended ones time to report.
+        sleep(TRANSACTION_POLL_INTERVAL).await;
+    }
+    Ok(open.into_values().next())
+}
+
+/// Maps the virtual id of each transaction to the pid of its session.
+async fn read_open_transactions(
+    session: &Session,
+    sql: &str,
+) -> Result<HashMap<String, String>, Failure> {
+    let rows = session.rows("list the open transactions", sql).await?;
+    Ok(rows
+        .iter()
+        .filter_map(|row| {
+            Some((
+                row.get("virtualxid")?.to_owned(),
+                row.get("pid")?.to_owned(),
+            ))
+        })
+        .collect())
 }
 
 /// Whether the newest Kafka record in the compared period matches no outbox row. That record stands
