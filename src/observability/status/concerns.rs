@@ -122,7 +122,7 @@ impl Concern {
             ),
             ConcernKind::GuardedColumn | ConcernKind::GuardedTable => (
                 "A rule does not hide its column, so the table's next change stops the connector",
-                "Extend the rule, or name the column in column.rule.mismatch.accept.list, and restart the connector.",
+                "Change the connector file as the warning says, and restart walpost.",
             ),
             ConcernKind::Undecided => (
                 "Values are left out until you decide on them",
