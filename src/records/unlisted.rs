@@ -1,11 +1,7 @@
 //! The error for selected tables of which `column.include.list` names no column.
 
-use std::slice;
-
 use crate::common::diagnostic::{Diagnostic, Step};
-use crate::config::{ColumnMismatch, Pattern, SourceConnector};
-
-const KEEP_OUT: &str = "Leave the table out";
+use crate::config::{ColumnMismatch, SourceConnector};
 
 /// A table whose records would have no values.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,54 +42,19 @@ pub(super) fn unlisted_tables(
     for table in tables {
         columns = format!("{columns},{}", table.all_columns());
     }
-    let Some(removal) = removal(connector, tables) else {
+    // The exclusion of a partitioned table does not cover its partitions.
+    let names: Vec<&str> = tables
+        .iter()
+        .flat_map(|table| &table.names)
+        .map(String::as_str)
+        .collect();
+    let Some(removal) = connector.tables.removal_step("Leave the table out", &names) else {
         let instruction = "Add the columns that may be published to the list, or publish all";
         return problem.step(Step::setting(instruction, "column.include.list", &columns).manual());
     };
     problem.step(removal).detail(format!(
         "To publish all columns, set column.include.list={columns} instead."
     ))
-}
-
-/// `None` if `table.include.list` has no other table, because an empty list selects every table.
-fn removal(connector: &SourceConnector, tables: &[&UnlistedTable]) -> Option<Step> {
-    let lists = &connector.tables.tables;
-    if lists.include.is_empty() {
-        // The exclusion of a partitioned table does not cover its partitions.
-        let names = tables.iter().flat_map(|table| &table.names);
-        let excluded = ColumnMismatch::extended(&lists.exclude, names.map(String::as_str));
-        return Some(Step::setting(KEEP_OUT, "table.exclude.list", &excluded));
-    }
-    let included: Vec<String> = lists
-        .include
-        .iter()
-        .filter_map(|entry| without_tables(entry, tables))
-        .collect();
-    if included.is_empty() {
-        return None;
-    }
-    let included = included.join(",");
-    Some(Step::setting(KEEP_OUT, "table.include.list", &included))
-}
-
-/// Returns an entry that matches the other names that `entry` matches, or `None` if `entry` is just the name of
-/// one of the `tables`. A file cannot have an exclude list beside its include list.
-fn without_tables(entry: &Pattern, tables: &[&UnlistedTable]) -> Option<String> {
-    let text = ColumnMismatch::extended(slice::from_ref(entry), []);
-    let plain = text.replace("[.]", ".");
-    let mut exceptions = String::new();
-    for name in tables.iter().flat_map(|table| &table.names) {
-        if plain.eq_ignore_ascii_case(name) {
-            return None;
-        }
-        if entry.matches(name) {
-            exceptions += &format!("(?!{}$)", ColumnMismatch::expression(name));
-        }
-    }
-    if !exceptions.is_empty() && text.contains('|') {
-        return Some(format!("{exceptions}({text})"));
-    }
-    Some(exceptions + &text)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub(super) mod named;
 pub(super) mod recovery;
 pub(super) mod replica_identity;
 pub(super) mod signals;
+mod table_removal;
 mod topics;
 mod values;
 

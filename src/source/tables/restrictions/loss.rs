@@ -7,7 +7,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::config::{ColumnMismatch, SourceConnector, with_plain_dots};
+use crate::config::{ColumnMismatch, SourceConnector};
 use crate::offset::{Doubt, ExcludedTable, HiddenNames, RowFilter, Treatment};
 use crate::postgres::identifier;
 use crate::source::catalog::Table;
@@ -290,26 +290,13 @@ pub(super) fn keep_table_hidden(
     problem: Diagnostic,
     labels: &[&str],
 ) -> Diagnostic {
-    const INSTRUCTION: &str = "Keep the table hidden";
-    let lists = &connector.tables.tables;
-    if lists.include.is_empty() {
-        let value = ColumnMismatch::extended(&lists.exclude, labels.iter().copied());
-        return problem.step(Step::setting(INSTRUCTION, "table.exclude.list", &value));
+    match connector
+        .tables
+        .removal_step("Keep the table hidden", labels)
+    {
+        Some(step) => problem.step(step),
+        None => problem.detail("To keep the table hidden, leave it out of table.include.list."),
     }
-    let mut others = lists.include.clone();
-    others.retain(|entry| {
-        let name = with_plain_dots(entry.as_str());
-        !labels.iter().any(|label| label.eq_ignore_ascii_case(&name))
-    });
-    let is_still_selected = others
-        .iter()
-        .any(|entry| labels.iter().any(|label| entry.matches(label)));
-    // An empty list would select every table.
-    if others.is_empty() || is_still_selected {
-        return problem.detail("To keep the table hidden, leave it out of table.include.list.");
-    }
-    let value = ColumnMismatch::extended(&others, []);
-    problem.step(Step::setting(INSTRUCTION, "table.include.list", &value))
 }
 
 /// The statements that give the table its column list and its row `filter` again. There are none if that is not
