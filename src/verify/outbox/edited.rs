@@ -5,7 +5,8 @@
 //!
 //! Unless history has forked, such a record may be the row's. If the times do not prove that, a recovery needs
 //! `--force`. A verification calls the row unknown, unless the record precedes it. It does so too for a row that
-//! may have been updated, and whose id has a record with another topic or key.
+//! may have been updated, and whose id has a record with another topic or key. But if a marker calls the row unsent,
+//! the application has reused it, so a verification calls it missing.
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -53,15 +54,25 @@ impl EditedRows {
         is_wanted: impl Fn(&Row) -> bool,
     ) -> Result<Self, Failure> {
         let mut edited = Self::default();
-        let ids_suffice = comparison
+        let has_markers = comparison
             .tables
             .iter()
-            .all(|table| table.columns.has_uuid_ids() && table.unsent_condition.is_none());
+            .any(|table| table.unsent_condition.is_some());
+        let has_only_uuids = comparison
+            .tables
+            .iter()
+            .all(|table| table.columns.has_uuid_ids());
+        let ids_suffice = has_only_uuids && !(has_markers && rules.is_recovery);
         if ids_suffice || (rules.is_recovery && !rules.ids_are_stable) {
             return Ok(edited);
         }
-        let is_open =
-            |row: &Row| is_wanted(row) && !row.is_published(absent) && !rules.is_known_missing(row);
+        let is_open = |row: &Row| {
+            let is_reused = has_markers && !row.order.is_sent && !rules.is_recovery;
+            is_wanted(row)
+                && !row.is_published(absent)
+                && !rules.is_known_missing(row)
+                && !is_reused
+        };
         let is_only_table = comparison.tables.len() == 1;
         let has_dates = comparison.topics.dates_records();
         let clock_lag_ms = comparison.topics.clock_lag_ms;

@@ -288,12 +288,12 @@ fn rows_that_a_crash_left_unmarked_are_marked_after_the_restart() {
 /// The outbox has UUIDs, and the marked events 1 to 6.
 fn assert_reused_row_is_missing_until_it_is_published(outbox: Outbox) {
     let mut outbox = outbox.set("verify.interval.ms", "1000");
-    let mut walpost = outbox.start();
-    verification::through_now(&mut walpost);
+    // No verification has seen these rows yet.
     outbox.scene.sql(
         r#"update outbox set payload = '{"n": 7}', sent_at = null where version = 1;
            update outbox set sent_at = null where version = 2"#,
     );
+    let mut walpost = outbox.start();
     verification::wait_for(&mut walpost, |status| {
         status["verification"]["missing_events"] == 1
     });

@@ -243,8 +243,11 @@ fn existing_topics<'r>(
 
 /// A hash of what a record must share with the row to be an earlier version of its event. An update may have
 /// changed anything but the id. When old rows are compared again, the topic and key count too, because a
-/// sequence id alone would match the records of other tables.
+/// sequence id alone would match the records of other tables. An unsent row with other content is a new event.
 fn identity(class: RowClass, names: &[String], row: &Suspect) -> Option<u64> {
+    if row.facts.is_sent == Some(false) {
+        return None;
+    }
     match class {
         RowClass::New | RowClass::NewByStatistics | RowClass::Old | RowClass::Undated => {
             Some(hash_identity("", &row.id, None))
