@@ -15,18 +15,21 @@ use tokio::time::{Instant, sleep};
 use super::repeats::Repeats;
 use super::source::{Auditor, Source, checkpoint_after_command, each};
 use super::{Entry, Selection, Settled, letters, none};
+use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::{Now, wall_clock_ms};
 use crate::config::SourceConnector;
-use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
+use crate::deadletter::{
+    Action, Audit, Body, ErrorStage, FoundLetter, Letter, Log, News, RowOperation, Tail,
+};
 use crate::kafka::EndOffsets;
 use crate::postgres::{Session, literal};
 use crate::publish::produce::{flush, send};
-use crate::records::{Item, Outcome, RecordBuilder};
+use crate::records::{Item, Outcome, Poison, PoisonCause, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::row::{Change, LogicalMessage, Operation, Relation};
-use crate::source::{ReplicationSlot, ResolvedTable};
+use crate::source::{PublishedUpdates, ReplicationSlot, ResolvedTable};
 
 /// Letters published before it is noted that they are: what a crash repeats.
 const CHUNK: usize = 500;
@@ -72,8 +75,8 @@ pub(super) struct Replay<'c> {
     session: Session,
     record_builder: RecordBuilder,
     resolver: Resolver,
-    /// Tables as they were last described to the router.
-    bound: HashMap<u32, Arc<Relation>>,
+    /// Tables as they were last described to the router, and whether a NULL payload was then in doubt.
+    bound: HashMap<u32, (Arc<Relation>, bool)>,
     audits: Auditor,
     by_aggregate: bool,
     /// Published, and not yet noted.
@@ -210,7 +213,7 @@ impl<'c> Replay<'c> {
                 commit: letter.commit,
             }),
             Body::Row { relation, .. } => {
-                let Some(relation) = self.bound.get(&relation.oid) else {
+                let Some((relation, _)) = self.bound.get(&relation.oid) else {
                     return Err(Failure::internal("a dead letter of an undescribed table"));
                 };
                 let change = Change {
@@ -228,7 +231,7 @@ impl<'c> Replay<'c> {
             .record_of(&mut self.record_builder, &item, now)
             .await?
         {
-            Err(poison) => return Ok(Some(poison.into())),
+            Err(poison) => return Ok(Some(failure_of(poison))),
             Ok(Outcome::Dropped(_)) => {
                 note!(
                     "{}: the configuration publishes nothing for it",
@@ -268,18 +271,23 @@ impl<'c> Replay<'c> {
         let Body::Row { relation, .. } = &letter.body else {
             return Ok(());
         };
+        // The stream may have rejected the event for a NULL payload, which today's publication cannot vouch for.
+        let doubts_null = letter.stage == ErrorStage::Transformation && letter.commit.is_some();
         if self
             .bound
             .get(&relation.oid)
-            .is_some_and(|bound| **bound == *relation)
+            .is_some_and(|(bound, doubted)| **bound == *relation && *doubted == doubts_null)
         {
             return Ok(());
         }
         let relation = Arc::new(relation.clone());
         let connector = self.record_builder.connector();
-        let table = ResolvedTable::read(&self.session, connector, &relation, None).await?;
+        let mut table = ResolvedTable::read(&self.session, connector, &relation, None).await?;
+        if doubts_null {
+            table.published_updates = Some(PublishedUpdates::default());
+        }
         self.record_builder.bind_resolved(&relation, &table)?;
-        self.bound.insert(relation.oid, relation);
+        self.bound.insert(relation.oid, (relation, doubts_null));
         Ok(())
     }
 
@@ -349,6 +357,18 @@ async fn hear(tail: &mut Tail, freed: &mut HashSet<Vec<u8>>) -> Result<(), Failu
         }
     }
     Ok(())
+}
+
+/// The dead letter keeps a NULL payload, so only its row can provide the payload that an update has set.
+fn failure_of(poison: Poison) -> Failure {
+    let mut steps = Vec::new();
+    if let (PoisonCause::NullPayload, Some(id)) = (poison.cause, &poison.event_id) {
+        let id = format!("--id={id}");
+        let instruction = "If the event's row has a payload, discard the dead letter";
+        steps.push(Step::walpost(instruction, &["dlq", "discard", &id]).manual());
+        steps.push(Step::walpost("Then resend the row", &["resend", &id]).manual());
+    }
+    Failure::from(poison).steps(steps)
 }
 
 /// What happened to the row of a letter.

@@ -34,7 +34,10 @@ impl NullPayload {
         } else {
             return Ok(());
         };
-        let reason = format!("{cause}; a tombstone would delete the event's key downstream");
+        let reason = format!(
+            "{cause}; a tombstone would delete the event's key downstream; if the row has a payload by now, \
+             discard the event from the dead-letter queue and resend the row"
+        );
         Err(RowProblem {
             cause: PoisonCause::NullPayload,
             remedy: Some(Box::new(options.tombstone_step())),

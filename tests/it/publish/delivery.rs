@@ -288,7 +288,11 @@ fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was
     migration.batch_execute("commit").unwrap();
     walpost.again().expect_exit(4, &["the payload is NULL"]);
 
-    let tolerant = connector.clone().set("errors.tolerance", "all");
+    let tolerant = connector
+        .clone()
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
+        .set("errors.deadletterqueue.topic.replication.factor", "1");
     let mut walpost = Walpost::start(&worker, &[&tolerant]).allowing_any_warning();
     walpost.wait_streaming();
     scene.sql(&format!(
@@ -303,6 +307,18 @@ fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was
     assert_eq!(values, [None, Some(&b"null"[..]), Some(b"{}")]);
     walpost.stop();
     assert!(!check().text().contains("has no updates"));
+
+    let sql = "select '--id=' || id from outbox where aggregateid = 'late'";
+    let id: String = scene.client().query_one(sql, &[]).unwrap().get(0);
+    run_files(&["dlq", "replay", "--all"], &worker, &[&tolerant]).says(&[
+        "the payload is NULL",
+        "dlq discard",
+        " resend ",
+        &id,
+    ]);
+    run_files(&["dlq", "discard", &id], &worker, &[&tolerant]).expect(0);
+    run_files(&["resend", &id], &worker, &[&tolerant]).expect(0);
+    assert_eq!(tail.exactly(4)[3].value_text(), "1");
 
     let skipping = connector.clone().set("skipped.operations", "u");
     run_files(&["check"], &worker, &[&skipping])
