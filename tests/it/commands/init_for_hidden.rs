@@ -172,7 +172,9 @@ fn a_table_with_hidden_columns_is_added_beside_another_slot_only_with_consent() 
         }
     }
     assert_eq!(members(&mut scene).unwrap(), "orders");
-    let plain = by_transform.set(LIST, "public.orders,public.plain");
+    let plain = by_transform
+        .set(LIST, "public.orders,public.plain")
+        .set("column.rule.absent.list", "ssn");
     prepare(&scene, &plain, &[]).expect(0);
 
     let refused = prepare(&scene, &by_rule, &["--yes"]);
