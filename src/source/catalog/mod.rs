@@ -142,7 +142,7 @@ impl<'a> Catalog<'a> {
         Ok(tables)
     }
 
-    async fn all_tables_with_foreign(self) -> Result<Vec<Table>, Failure> {
+    pub(in crate::source) async fn all_tables_with_foreign(self) -> Result<Vec<Table>, Failure> {
         match self.listing {
             Some(listing) => Ok(listing.tables.clone()),
             None => self.read_tables(&select(LISTED, "true")).await,

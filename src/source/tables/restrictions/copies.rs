@@ -1,6 +1,6 @@
 //! Recognizes a copy of an excluded table by the names of its columns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
@@ -14,7 +14,8 @@ pub(super) fn hash_of_columns<'c>(columns: impl Iterator<Item = &'c String>) -> 
     fnv1a(names.join("\0").as_bytes())
 }
 
-/// Returns an excluded table for each [`hash_of_columns`] that one has.
+/// Returns an excluded table for each [`hash_of_columns`] that one has. Partitions do not count, because their
+/// published siblings have the same columns, and one that was detached or dropped looks like a new table.
 pub(super) async fn read_excluded_columns(
     catalog: Catalog<'_>,
     connector: &SourceConnector,
@@ -26,8 +27,15 @@ pub(super) async fn read_excluded_columns(
     {
         return Ok(excluded);
     }
+    let partitions: HashSet<TableName> = catalog
+        .all_tables_with_foreign()
+        .await?
+        .into_iter()
+        .filter(|table| !table.ancestors.is_empty())
+        .map(|table| table.name)
+        .collect();
     for (name, columns) in catalog.names(true).await?.tables {
-        if !columns.is_empty() && filter.excludes(&name.0, &name.1) {
+        if !columns.is_empty() && filter.excludes(&name.0, &name.1) && !partitions.contains(&name) {
             excluded.insert(hash_of_columns(columns.iter()), name);
         }
     }

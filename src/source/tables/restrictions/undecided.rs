@@ -137,14 +137,15 @@ pub(super) fn warning(
 }
 
 /// Returns why the `columns` are undecided, with the line that hides them and the line that publishes them. If some
-/// cannot be left out, it covers only those.
+/// stop the connector, it covers only those.
 pub(super) fn describe(
     connector: &SourceConnector,
     columns: &[UndecidedColumn],
     listed: Option<&Restrictions>,
 ) -> Diagnostic {
     let mut columns = columns.to_vec();
-    if columns.iter().any(|column| column.usage.is_some()) {
+    let fails = connector.routing.columns.mismatch.fails;
+    if fails && columns.iter().any(|column| column.usage.is_some()) {
         columns.retain(|column| column.usage.is_some());
     }
     // Partitions share the paths of their root.
