@@ -155,7 +155,9 @@ fn names_in(stored: &HiddenNames) -> CatalogNames {
             .columns
             .iter()
             .filter(|(_, column)| column.treatment != Treatment::Published)
-            .map(|(name, _)| name.clone())
+            .map(|(name, _)| name)
+            .chain(table.undecided.keys())
+            .cloned()
             .collect();
         let labels = table.roots.iter().chain([label]);
         for (schema, name) in labels.filter_map(|label| label.split_once('.')) {

@@ -195,7 +195,10 @@ fn an_entry_that_has_matched_earlier_passes_in_any_rule_and_spelling() {
     };
     assert_eq!(stored.matched, [crc32c::crc32c(b"column:public.item.gone")]);
     let remembered = r#"{"tables":{"public.item":{"columns":{"gone":{"is":"hidden"},"lost":{"is":"published"}}}}}"#;
-    for stored in [stored, serde_json::from_str(remembered).unwrap()] {
+    let undecided = r#"{"tables":{"public.item":{"undecided":{"gone":"new"}}}}"#;
+    let [remembered, undecided] =
+        [remembered, undecided].map(|text| HiddenNames::decode(Some(text), true));
+    for stored in [stored, remembered, undecided] {
         for (property, value, passes) in [
             ("column.mask.with.3.chars", "public[.]item[.]gone", true),
             ("column.exclude.list", "public.item.(gone|ssn)", true),
