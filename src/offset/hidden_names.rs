@@ -83,6 +83,9 @@ pub(crate) struct ColumnName {
     /// Only a transform that coarsens dates hides a part of it. It is stored as published, which it is for 0.10.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_coarsened: bool,
+    /// Nothing has hidden it but `column.include.list`, so its name in that list is a decision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_outside_include_list: bool,
 }
 
 /// Why nobody has decided on a column.
@@ -164,9 +167,11 @@ impl TableNames {
         columns.filter(|(_, column)| column.treatment > Treatment::Published)
     }
 
-    /// The hidden columns whose names need a decision in other tables too. One that is merely new does not.
+    /// The hidden columns whose names need a decision in other tables too. One that is merely new does not, nor
+    /// one that an include list merely lacks.
     pub(crate) fn names_to_guard(&self) -> impl Iterator<Item = (&String, &ColumnName)> {
         self.hidden_columns()
+            .filter(|(_, column)| !column.is_outside_include_list)
             .filter(|(name, _)| self.undecided.get(*name).is_none_or(Doubt::is_loss))
     }
 

@@ -46,4 +46,13 @@ fn a_table_without_a_listed_column_is_left_out_or_published_whole() {
     let row = json(&tail(&scene, "item").at_least(1)[0].value)["after"].clone();
     assert_eq!(row, json!({"id": 1, "note": "a"}));
     walpost.stop();
+
+    // An older file without the list publishes nothing that the list has left out.
+    let older = whole.without("column.include.list");
+    let mut walpost = Walpost::start(&worker, &[&older]).allowing_any_warning();
+    walpost.wait_complaint(&["column_undecided", "is no longer hidden"]);
+    scene.sql("insert into orders values (2, 'c')");
+    let row = json(&tail(&scene, "orders").complete().last().unwrap().value)["after"].clone();
+    assert_eq!(row, json!({"id": 2}));
+    walpost.stop();
 }

@@ -1,10 +1,12 @@
 //! Why a table must not get an automatic snapshot.
 
+use crate::common::text::some_of;
 use crate::config::{MigrationStrategy, SnapshotMode, SourceConnector};
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::listing::CapturedTable;
 
+const NAMED_COLUMNS: usize = 5;
 const TWO_KEYS: &str = "consumers would have each row under two keys";
 const LOSES_NULL: &str = "a NULL would be published as its column's default";
 
@@ -39,12 +41,20 @@ impl KnownTables {
         let definition = &table.definition;
         let rows = definition.live_rows.max(table.estimated_rows.unwrap_or(0));
         let is_guarded = connector.routing.columns.mismatch.fails;
+        let unreviewed: Vec<u16> = self.unreviewed_columns(oid).collect();
         let reason = if !is_guarded && self.definition(oid).is_some_and(|it| it.hides_columns) {
             "it hides a column under column.rule.mismatch.strategy=warn, so check first that the migration \
              exposes no hidden value"
-        } else if self.has_unreviewed_column(oid) {
-            "it hides a column, and no setting has the exact name of its new column, so check first that the \
-             migration exposes no hidden value"
+        } else if !unreviewed.is_empty() {
+            let columns = definition.relation.columns.iter().zip(&definition.columns);
+            let names = columns
+                .filter(|(_, state)| unreviewed.contains(&state.number.unsigned_abs()))
+                .map(|(column, _)| &column.name);
+            return Some(format!(
+                "it hides a column, and no setting has the exact name of its new column {}, so check first that \
+                 the migration exposes no hidden value",
+                some_of(names, NAMED_COLUMNS)
+            ));
         } else if self.has_mark(oid, MarkKind::OldKeys) {
             TWO_KEYS
         } else if self.has_mark(oid, MarkKind::DeletedRows) {

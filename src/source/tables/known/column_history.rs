@@ -50,10 +50,12 @@ impl KnownTables {
         });
     }
 
-    pub(crate) fn has_unreviewed_column(&self, oid: u32) -> bool {
+    /// See [`ColumnHistory::unreviewed`].
+    pub(crate) fn unreviewed_columns(&self, oid: u32) -> impl Iterator<Item = u16> {
         self.definition(oid)
             .and_then(|stored| stored.history.as_ref())
-            .is_some_and(|history| !history.unreviewed.is_empty())
+            .into_iter()
+            .flat_map(|history| history.unreviewed.iter().copied())
     }
 
     /// Call this after a snapshot of the whole table, which has published all values of those columns.

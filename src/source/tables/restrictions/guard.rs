@@ -65,13 +65,10 @@ impl Review {
         } = verdict;
         losses.retain(LostRestriction::awaits_decision);
         let mut warnings = Vec::new();
-        let columns: Vec<_> = undecided
-            .into_iter()
-            .flat_map(|(_, columns)| columns)
-            .collect();
-        if !columns.is_empty() {
-            warnings.push(undecided::warning(connector, &columns, &listed));
+        if !undecided.is_empty() {
+            warnings.push(undecided::warning(connector, &undecided, &listed, earlier));
         }
+        warnings.extend(undecided::renamed_out_of_list(connector, &names, &listed));
         // The check of the publication reports the copies that it does not add.
         for copy in losses.iter().filter(|loss| loss.is_copy()) {
             if listed.published(copy.sender).is_some() {
@@ -110,7 +107,9 @@ impl Review {
                 let was_withheld = earlier.iter().any(|table| {
                     let remembered = table.columns.get(name);
                     remembered.is_some_and(|remembered| remembered.treatment > treatment)
-                        && (column.is_accepted || table.undecided.contains_key(name))
+                        && (column.is_accepted
+                            || table.undecided.contains_key(name)
+                            || remembered.is_some_and(|earlier| earlier.is_outside_include_list))
                 });
                 was_withheld && left_out.is_none_or(|names| !names.contains(name))
             });

@@ -14,6 +14,9 @@ const DATE: u32 = 1082;
 const TIMES: [u32; 2] = [1083, 1266];
 const DAY_MS: i64 = 86_400_000;
 
+/// A column's name that only a wildcard matches.
+const ANY_NAME: &str = "anyothercolumn";
+
 /// How much of a column stays out of its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Hiding {
@@ -56,9 +59,21 @@ pub(super) fn is_mentioned(connector: &SourceConnector, table: &RuleNames, name:
         || connector.hidden_fields().any(|(_, field)| field == name)
 }
 
+/// Whether the file has an include list that lets a column `name` of the table out.
+pub(super) fn is_included(connector: &SourceConnector, table: &RuleNames, name: &str) -> bool {
+    let rules = &connector.routing.columns;
+    !rules.filter.include.is_empty() && table.rule(rules, name).is_shown
+}
+
 /// Whether an entry of a column rule is meant for the table with these `names`, even if it matches no column.
+/// An include list counts unless it has a wildcard for the table's columns.
 pub(super) fn is_named_by_rule(connector: &SourceConnector, names: &[String]) -> bool {
     let rules = &connector.routing.columns;
+    if !rules.filter.include.is_empty()
+        && !is_included(connector, &RuleNames::from_names(names.to_vec()), ANY_NAME)
+    {
+        return true;
+    }
     let by_length = rules.mask.iter().chain(&rules.truncate);
     by_length
         .flat_map(|(_, entries)| entries)

@@ -87,7 +87,8 @@ impl<'a> Judge<'a> {
         let mut judge = Self::new(connector, names);
         let tables = listed.tables.iter().map(|it| &it.seen);
         for seen in tables.filter(|it| it.output == Output::AnyColumn) {
-            for column in &seen.columns {
+            let columns = seen.columns.iter();
+            for column in columns.filter(|column| !column.is_outside_include_list) {
                 let treatment = column.treatment.unwrap_or(Treatment::Published);
                 judge.add_hidden(seen.label(), &column.name, treatment);
             }
@@ -259,6 +260,13 @@ impl<'a> Judge<'a> {
             && (column.by_transform == Hiding::Part
                 || truncations.any(|it| it.spells_column(&seen.names, name)));
         let fits_pattern = column.is_chosen || rules.mismatch.accepts_by_pattern(&seen.names, name);
+        let was_outside_list = earlier
+            .iter()
+            .filter_map(|table| table.columns.get(name))
+            .any(|remembered| remembered.is_outside_include_list);
+        let mut included = rules.filter.include.iter();
+        let is_newly_listed =
+            was_outside_list && included.any(|entry| entry.spells_column(&seen.names, name));
         let comparisons: Vec<ColumnComparison<'_>> = earlier
             .iter()
             .map(|table| ColumnComparison::new(table, seen, treatment))
@@ -284,7 +292,7 @@ impl<'a> Judge<'a> {
             doubts.push(Doubt::HiddenElsewhere(table.to_owned()));
         }
         doubts.into_iter().find_map(|doubt| match &doubt {
-            Doubt::WasHidden(before) => (*before > treatment).then_some(doubt),
+            Doubt::WasHidden(before) => (*before > treatment && !is_newly_listed).then_some(doubt),
             _ if has_own_rule => None,
             Doubt::New | Doubt::MayBeUnlisted if fits_pattern => {
                 let lost = comparisons

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::current::{ListedTable, Restrictions};
-use super::hiding::is_mentioned;
+use super::hiding::{is_included, is_mentioned};
 use super::judge::Judge;
 use super::loss::Cause;
 use super::seen::{Output, SeenTable};
 use crate::config::SourceConnector;
-use crate::offset::{ColumnName, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID};
+use crate::offset::{
+    ColumnName, Doubt, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
+};
 use crate::source::catalog::TableName;
 use crate::source::resolved::RuleNames;
 
@@ -32,27 +34,43 @@ impl TableNames {
         let hid_columns = self.hides_columns();
         self.is_named_by_rule = seen.is_named_by_rule;
         let mut has_decision = false;
+        // A column that more than an include list has hidden needs the accept list, under any name.
+        let guarded: Vec<(String, Option<i16>)> = self
+            .hidden_columns()
+            .filter(|(_, column)| !column.is_outside_include_list)
+            .map(|(name, column)| (name.clone(), column.number))
+            .collect();
         for (column, number) in seen.columns.iter().zip(seen.confirmed_numbers()) {
+            let Some(treatment) = column.treatment else {
+                continue;
+            };
             let earlier = self.columns.remove(&column.name);
             let was_undecided = self.undecided.remove(&column.name).is_some();
             let is_new = was_undecided || earlier.is_none();
             if let Some(doubt) = &column.doubt {
                 self.undecided.insert(column.name.clone(), doubt.clone());
             } else if is_new {
-                has_decision |= column.is_accepted || column.treatment > Some(Treatment::Published);
+                has_decision |= column.is_accepted
+                    || (treatment > Treatment::Published
+                        && (was_undecided || !column.is_outside_include_list));
             }
-            if let Some(treatment) = column.treatment {
-                let learned = ColumnName {
-                    treatment,
-                    number: number.or(earlier.and_then(|it| it.number)),
-                    is_former: false,
-                    is_dropped: false,
-                    is_accepted: column.is_accepted
-                        && (is_new || earlier.is_some_and(|earlier| earlier.is_accepted)),
-                    is_coarsened: column.is_coarsened,
-                };
-                self.columns.insert(column.name.clone(), learned);
-            }
+            let has_lost_list = matches!(column.doubt, Some(Doubt::WasHidden(_)))
+                && earlier.is_some_and(|earlier| earlier.is_outside_include_list);
+            let is_outside_include_list = (column.is_outside_include_list || has_lost_list)
+                && !guarded.iter().any(|(name, other)| {
+                    *name == column.name || (number.is_some() && *other == number)
+                });
+            let learned = ColumnName {
+                treatment,
+                number: number.or(earlier.and_then(|it| it.number)),
+                is_former: false,
+                is_dropped: false,
+                is_accepted: column.is_accepted
+                    && (is_new || earlier.is_some_and(|earlier| earlier.is_accepted)),
+                is_coarsened: column.is_coarsened,
+                is_outside_include_list,
+            };
+            self.columns.insert(column.name.clone(), learned);
         }
         self.columns.retain(|name, column| {
             let is_gone = !seen.has(name) && seen.number_in_catalog(name).is_none();
@@ -94,9 +112,12 @@ impl TableNames {
         let mut names = vec![label.to_owned()];
         names.extend_from_slice(&self.roots);
         let names = RuleNames::from_names(names);
+        // A table that the include list still names may come back under another name.
+        let mut known = self.columns.keys();
+        let may_exist = exists || known.any(|name| is_included(connector, &names, name));
         self.columns.retain(|name, column| {
             let is_by_rule = matches!(column.treatment, Treatment::Partial | Treatment::Hidden);
-            !is_by_rule || (exists && !column.is_former) || is_mentioned(connector, &names, name)
+            !is_by_rule || (may_exist && !column.is_former) || is_mentioned(connector, &names, name)
         });
     }
 }

@@ -47,8 +47,9 @@ pub(super) enum Output {
 #[derive(Debug, Clone)]
 pub(super) struct SeenColumn {
     pub(super) name: String,
-    /// `None` if `column.include.list` leaves it out, which says nothing about its values.
+    /// `None` if `column.include.list` has no column of the table, which says nothing about its values.
     pub(super) treatment: Option<Treatment>,
+    pub(super) is_outside_include_list: bool,
     pub(super) by_transform: Hiding,
     pub(super) is_key: bool,
     /// A list of the columns to publish has its name.
@@ -152,9 +153,9 @@ impl SeenTable {
         };
         let lists = &connector.routing.columns.filter;
         let has_change_events = matches!(routing, TableRouting::ChangeEvents(_));
+        let is_table_listed = lists.include.is_empty() || rules.iter().any(|rule| rule.is_shown);
         let mut columns = Vec::new();
         for (at, (column, rule)) in relation.columns.iter().zip(rules).enumerate() {
-            let is_left_out = !rule.is_shown && !lists.include.is_empty();
             let is_coarsened = has_change_events
                 && Hiding::of(rule).max(transformed[at]) == Hiding::Nothing
                 && is_coarsened(connector, column);
@@ -167,7 +168,8 @@ impl SeenTable {
             let mut included = lists.include.iter();
             columns.push(SeenColumn {
                 name: column.name.clone(),
-                treatment: (!is_left_out).then(|| hiding.treatment()),
+                treatment: is_table_listed.then(|| hiding.treatment()),
+                is_outside_include_list: !rule.is_shown && !lists.include.is_empty(),
                 by_transform,
                 is_coarsened,
                 usage: Usage::of(connector, &routing, relation, facts, at),
@@ -195,7 +197,9 @@ impl SeenTable {
         };
         Self {
             oid: relation.oid,
-            is_named_by_rule: output == Output::AnyColumn && is_named_by_rule(connector, &names),
+            is_named_by_rule: output == Output::AnyColumn
+                && is_table_listed
+                && is_named_by_rule(connector, &names),
             has_change_events,
             names,
             output,

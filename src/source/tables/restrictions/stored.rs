@@ -34,6 +34,8 @@ pub(crate) struct LastListing {
     is_lost: bool,
     /// The OIDs of the tables whose restrictions an operator has not confirmed since.
     pub(in crate::source::tables) unconfirmed: BTreeSet<u32>,
+    /// The table's OID and the number of each column that prevents an automatic snapshot until the file names it.
+    pub(super) unreviewed: BTreeSet<(u32, u16)>,
 }
 
 /// Which tables the connector has published. It matters only while the offset has no names.
@@ -91,8 +93,14 @@ impl LastListing {
         names: HiddenNames,
         stored: Option<&StoredOffset>,
     ) -> Self {
+        let tables = known.oids();
+        let mut unreviewed = BTreeSet::new();
+        for &oid in tables.iter().flatten() {
+            unreviewed.extend(known.unreviewed_columns(oid).map(|number| (oid, number)));
+        }
         Self {
-            tables: known.oids(),
+            tables,
+            unreviewed,
             partitions: KnownPartitions::of(known),
             past: Past::of(known, stored),
             names,

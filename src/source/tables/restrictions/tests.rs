@@ -15,6 +15,7 @@ use crate::source::row::Relation;
 use crate::source::{RuleNames, TableRouting};
 
 const EXCLUDED: (&str, &str) = ("column.exclude.list", "s.item.ssn");
+const INCLUDED: (&str, &str) = ("column.include.list", "s.item.id,s.item.note");
 const ACCEPT: &str = "column.rule.mismatch.accept.list";
 const WILDCARD: (&str, &str) = (ACCEPT, "s[.]item[.].*");
 const ITEM: Table = table(1, "item", "id note ssn");
@@ -439,7 +440,7 @@ fn the_line_that_hides_replaces_a_wildcard_of_the_include_list() {
     let connector = connector(&file);
     let listed = list(&connector, &[table(1, "item", "id note ssn tax")]);
     let verdict = listed.verdict(&connector, &earlier);
-    let warning = undecided::warning(&connector, &verdict.undecided[0].1, &listed);
+    let warning = undecided::warning(&connector, &verdict.undecided, &listed, &earlier);
     let lines: Vec<&str> = warning
         .steps
         .iter()
@@ -451,6 +452,22 @@ fn the_line_that_hides_replaces_a_wildcard_of_the_include_list() {
             "column.include.list=s.tag.id,s.item.id,s.item.note,s.item.ssn",
             "column.rule.mismatch.accept.list=s.item.tax"
         ]
+    );
+}
+
+#[test]
+fn the_line_that_publishes_names_what_would_prevent_the_snapshot() {
+    let file = [EXCLUDED, (ACCEPT, "s[.]item[.]a.*")];
+    let mut earlier = LastListing::of_first_start();
+    earlier.names = Stored::after(&file, &[ITEM]).names();
+    earlier.unreviewed.insert((1, 4));
+    let connector = connector(&file);
+    let listed = list(&connector, &[table(1, "item", "id note ssn age tax")]);
+    let verdict = listed.verdict(&connector, &earlier);
+    let warning = undecided::warning(&connector, &verdict.undecided, &listed, &earlier);
+    assert_eq!(
+        warning.steps[1].text,
+        format!("{ACCEPT}=s[.]item[.]a.*,s.item.age,s.item.tax")
     );
 }
 
@@ -581,14 +598,78 @@ fn a_new_partition_continues_its_root() {
 }
 
 #[test]
+fn a_column_outside_an_include_list_stays_hidden_until_a_list_names_it() {
+    let mut stored = Stored::after(&[INCLUDED], &[ITEM]);
+    for columns in ["id - note", "id ssn note"] {
+        assert_eq!(
+            stored.verdict(&[INCLUDED], &[table(1, "item", columns)]),
+            "column s.item.note was hidden as ssn"
+        );
+    }
+    let wider = [(INCLUDED.0, "s.item.id,s.item.note,s.item.ssn")];
+    assert_eq!(stored.verdict(&wider, &[ITEM]), "");
+
+    let mut moved = stored.clone();
+    let renamed = [table(1, "product", "id note ssn")];
+    assert_eq!(moved.start(&[INCLUDED], &[]), "");
+    assert_eq!(moved.start(&[INCLUDED], &renamed), "");
+    assert_eq!(
+        moved.verdict(&[(INCLUDED.0, "s.product[.].*")], &renamed),
+        "column s.product.ssn is no longer hidden"
+    );
+
+    assert_eq!(
+        stored.start(&[], &[ITEM]),
+        "column s.item.ssn is no longer hidden"
+    );
+    assert_eq!(stored.verdict(&wider, &[ITEM]), "");
+}
+
+#[test]
+fn an_include_list_does_not_publish_what_a_mask_has_hidden() {
+    let mask = ("column.mask.with.3.chars", "s.item.note");
+    let mut stored = Stored::after(&[INCLUDED, mask], &[ITEM]);
+    assert_ne!(stored.verdict(&[INCLUDED], &[ITEM]), "");
+    let renamed = [table(1, "item", "id memo ssn")];
+    assert_eq!(stored.start(&[INCLUDED, mask], &renamed), "");
+    assert_eq!(
+        stored.verdict(&[(INCLUDED.0, "s.item.id,s.item.memo"), mask], &renamed),
+        "column s.item.memo is no longer hidden"
+    );
+}
+
+#[test]
+fn a_listed_column_that_is_renamed_is_reported_until_the_list_changes() {
+    for (before, after) in [("id note ssn", "id memo ssn"), ("id note", "id memo")] {
+        let mut stored = Stored::after(&[INCLUDED], &[table(1, "item", before)]);
+        let renamed = [table(1, "item", after)];
+        assert_eq!(stored.start(&[INCLUDED], &renamed), "");
+        for (entries, is_reported) in [
+            (INCLUDED.1, true),
+            ("s.item.id", false),
+            ("s.item.id,s.item.note,s.item.memo", false),
+        ] {
+            let file = [(INCLUDED.0, entries)];
+            let connector = connector(&file);
+            let listed = list(&connector, &renamed);
+            let warning = undecided::renamed_out_of_list(&connector, &stored.names(), &listed);
+            assert_eq!(warning.is_some(), is_reported, "{after}: {entries}");
+            if let Some(warning) = warning {
+                assert_eq!(warning.steps[0].text, "column.include.list=s.item.id");
+            }
+            assert_eq!(stored.verdict(&file, &renamed), "");
+        }
+    }
+}
+
+#[test]
 fn an_include_list_needs_no_decisions() {
-    let included = ("column.include.list", "s.item.id,s.item.note");
-    let stored = Stored::after(&[included], &[ITEM]);
+    let stored = Stored::after(&[INCLUDED], &[ITEM]);
     let later = [
         table(1, "item", "id note tax extra"),
         table(2, "copy", "id ssn"),
     ];
-    assert_eq!(stored.verdict(&[included], &later), "");
+    assert_eq!(stored.verdict(&[INCLUDED], &later), "");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! The columns that nobody has decided on: how they are left out of records, and the lines that decide on them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::current::Restrictions;
+use super::current::{ListedTable, Restrictions};
+use super::hiding::is_included;
 use super::judge::Judge;
 use super::loss::{Cause, keep_table_hidden};
 use super::seen::SeenTable;
@@ -11,9 +12,9 @@ use super::usage::Usage;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::text::some_of;
 use crate::config::{ColumnMismatch, SourceConnector};
-use crate::offset::{Doubt, HiddenNames};
+use crate::offset::{Doubt, HiddenNames, Treatment};
 use crate::source::RouteTable;
-use crate::source::resolved::ResolvedTable;
+use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
 
 const PAGE: &str = "docs/change-events-tables.md#undecided-columns";
@@ -122,18 +123,94 @@ pub(super) fn left_out_of(
     }
 }
 
-/// Returns the warning for the `columns` that are left out of the `listed` tables.
+/// Returns the warning for the `undecided` columns of the `listed` tables.
 pub(super) fn warning(
     connector: &SourceConnector,
-    columns: &[UndecidedColumn],
+    undecided: &[(&ListedTable, Vec<UndecidedColumn>)],
     listed: &Restrictions,
+    earlier: &LastListing,
 ) -> Diagnostic {
-    describe(connector, columns, Some(listed))
+    let mut columns = Vec::new();
+    let mut unreviewed = BTreeSet::new();
+    for (ListedTable { seen, .. }, own) in undecided {
+        columns.extend_from_slice(own);
+        for (number, name) in &seen.catalog {
+            if earlier
+                .unreviewed
+                .contains(&(seen.oid, number.unsigned_abs()))
+                && seen
+                    .shown_columns()
+                    .any(|(column, _)| column.name == *name && !column.is_accepted)
+                && own.iter().all(|column| column.name != *name)
+            {
+                unreviewed.insert(seen.path(name));
+            }
+        }
+    }
+    let mut problem = describe(connector, &columns, Some(listed));
+    if !unreviewed.is_empty() {
+        let instruction = format!(
+            "Or, to publish the values, set this instead. It also names {}, which only a wildcard has accepted, \
+             because the snapshot publishes all columns",
+            some_of(&unreviewed, DESCRIBED_COLUMNS)
+        );
+        unreviewed.extend(columns.iter().map(UndecidedColumn::path));
+        let paths = unreviewed.iter().map(String::as_str);
+        problem.steps.pop();
+        let mismatch = &connector.routing.columns.mismatch;
+        problem = problem.step(mismatch.accept_step(&instruction, paths));
+    }
+    problem
         .within("walpost leaves out undecided columns")
         .detail(
             "Their tables keep streaming without them, and get no automatic snapshot or repair. Put one of these \
              lines into the connector file, and restart walpost.",
         )
+}
+
+/// Returns the warning for the published columns that `column.include.list` has only by their former names.
+pub(super) fn renamed_out_of_list(
+    connector: &SourceConnector,
+    names: &HiddenNames,
+    listed: &Restrictions,
+) -> Option<Diagnostic> {
+    let mut renamed = BTreeMap::new();
+    for seen in listed.with_output().map(|table| &table.seen) {
+        let earlier = names.tables.get(seen.label());
+        let Some(earlier) = earlier.filter(|earlier| earlier.oid == seen.oid) else {
+            continue;
+        };
+        let table = RuleNames::from_names(seen.names.clone());
+        for (former, remembered) in &earlier.columns {
+            if remembered.treatment == Treatment::Published
+                && !seen.has(former)
+                && is_included(connector, &table, former)
+                && let Some(number) = remembered.number
+                && let Some((_, name)) = seen.catalog.iter().find(|(other, _)| *other == number)
+                && !is_included(connector, &table, name)
+            {
+                renamed.insert(seen.path(name), seen.path(former));
+            }
+        }
+    }
+    if renamed.is_empty() {
+        return None;
+    }
+    let causes = renamed
+        .iter()
+        .map(|(path, former)| format!("column {path} was published as {former}"));
+    let include = &connector.routing.columns.filter.include;
+    let value = ColumnMismatch::extended(include, renamed.keys().map(String::as_str));
+    let step = Step::setting(
+        "Or, to publish the values again, set this instead",
+        "column.include.list",
+        &value,
+    );
+    let problem = Diagnostic::new(some_of(causes, DESCRIBED_COLUMNS))
+        .within("walpost leaves out renamed columns that column.include.list lacks");
+    let former: Vec<String> = renamed.into_values().collect();
+    let problem = keep_columns_hidden(connector, problem, &former, Some(listed));
+    Some(problem.step(step.manual()).see(PAGE))
 }
 
 /// Returns why the `columns` are undecided, with the line that hides them and the line that publishes them. If some
@@ -227,7 +304,10 @@ fn keep_columns_hidden(
                 }
             }
         }
-        if matched.iter().any(|path| paths.contains(path)) {
+        if paths
+            .iter()
+            .any(|path| matched.contains(path) || entry.matches(path))
+        {
             added.extend(matched.into_iter().filter(|path| !paths.contains(path)));
         } else {
             kept.push(entry.clone());

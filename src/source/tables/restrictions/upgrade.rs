@@ -146,5 +146,6 @@ fn column_name(treatment: Treatment, number: Option<i16>) -> ColumnName {
         is_dropped: false,
         is_accepted: false,
         is_coarsened: false,
+        is_outside_include_list: false,
     }
 }
