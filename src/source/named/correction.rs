@@ -81,7 +81,8 @@ fn is_separator(character: char) -> bool {
     !character.is_alphanumeric() && character != '_'
 }
 
-/// `None` if no entry is `unmatched`. No step declares an entry absent that is near a name, since it is probably a typo.
+/// `None` if no entry is `unmatched`. An entry that is near a name is probably a typo, so the line that declares it
+/// absent comes last.
 pub(super) fn describe(
     connector: &SourceConnector,
     entries: &[NamedEntry],
@@ -103,21 +104,27 @@ pub(super) fn describe(
     for property in properties {
         problem = problem.steps(correction(property, entries, unmatched));
     }
+    let has_correction = !problem.steps.is_empty();
     let mismatch = &connector.routing.columns.mismatch;
     let (far, near): (Vec<_>, Vec<_>) =
         unmatched.iter().partition(|found| found.nearest.is_empty());
-    if !near.is_empty() {
-        let list = mismatch.absent_list(unmatched.iter().map(|found| found.entry.text.as_str()));
-        problem = problem.detail(format!(
-            "If you mean a former or a future name, set {}={list} instead.",
-            ColumnMismatch::ABSENT_LIST
-        ));
-    }
     if !far.is_empty() {
         let list = mismatch.absent_list(far.iter().map(|found| found.entry.text.as_str()));
         let instruction = "Correct the entries. Only if you mean a former or a future name, set";
         problem =
             problem.step(Step::setting(instruction, ColumnMismatch::ABSENT_LIST, &list).manual());
+    }
+    if !near.is_empty() {
+        let list = mismatch.absent_list(unmatched.iter().map(|found| found.entry.text.as_str()));
+        problem = if has_correction {
+            let instruction = "Or, only if you mean a former or a future name, set this instead";
+            problem.step(Step::setting(instruction, ColumnMismatch::ABSENT_LIST, &list).manual())
+        } else {
+            problem.detail(format!(
+                "If you mean a former or a future name, set {}={list} instead.",
+                ColumnMismatch::ABSENT_LIST
+            ))
+        };
     }
     Some(problem.see("docs/hide-columns.md#a-rule-matches-no-column"))
 }

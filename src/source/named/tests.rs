@@ -158,7 +158,9 @@ fn a_hiding_entry_without_a_match_gets_a_correction_only_if_a_name_is_near() {
     let nothing = HiddenNames::default();
     for (property, value, edited, line) in cases {
         let (_, lines) = entry_problem(&[(property, value)], &nothing).expect(value);
-        assert_eq!(lines, format!("{edited}={line}"));
+        let mut lines = lines.split(' ');
+        assert_eq!(lines.next().unwrap(), format!("{edited}={line}"));
+        assert_eq!(lines.count(), usize::from(edited != ABSENT), "{value}");
         let mut pasted = vec![(edited, line)];
         if edited != property {
             pasted.push((property, value));
@@ -182,7 +184,10 @@ fn a_hiding_entry_without_a_match_gets_a_correction_only_if_a_name_is_near() {
         entry_problem(&[(COLUMNS, "public.item.snn,public.item.later")], &nothing).unwrap();
     assert_eq!(
         lines,
-        format!("{COLUMNS}=public.item.ssn,public.item.later {ABSENT}=public.item.later")
+        format!(
+            "{COLUMNS}=public.item.ssn,public.item.later {ABSENT}=public.item.later \
+             {ABSENT}=public.item.snn,public.item.later"
+        )
     );
 }
 
