@@ -107,6 +107,8 @@ pub(crate) enum Doubt {
     MayReplace(String),
     /// This `schema.table` hides a column of the same name.
     HiddenElsewhere(String),
+    /// Its mask or truncation does not hide it.
+    Unfit,
 }
 
 impl Doubt {

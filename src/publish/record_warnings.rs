@@ -13,19 +13,14 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::SourceConnector;
 use crate::postgres::is_lock_conflict;
-use crate::source::{Catalog, LastListing, new_tables_warning};
+use crate::source::{Catalog, LastListing};
 
 pub(super) async fn record_warnings(
     catalog: Catalog<'_>,
     connector: &SourceConnector,
     earlier: &LastListing,
 ) -> Result<Vec<(LogCode, Diagnostic)>, Failure> {
-    let mut warnings: Vec<_> = new_tables_warning(catalog, connector)
-        .await?
-        .into_iter()
-        .map(Diagnostic::new)
-        .map(|warning| (LogCode::RecordsAtRisk, warning))
-        .collect();
+    let mut warnings = Vec::new();
     if connector.change_events.is_none() {
         return Ok(warnings);
     }

@@ -14,7 +14,7 @@ use crate::records::{
 };
 use crate::source::catalog::Table;
 use crate::source::{
-    Catalog, IdentityConflict, RuleNames, SelectedTables, full_identity_conflict,
+    Catalog, IdentityConflict, LastListing, RuleNames, SelectedTables, full_identity_conflict,
     instead_of_full_identity, with_planned_identities,
 };
 
@@ -65,6 +65,21 @@ impl TableFindings {
         findings.exposed_columns.dedup();
         findings.unskipped = unskipped(catalog, connector).await?;
         Ok(findings)
+    }
+
+    /// Drops the exposures that a connector with this `earlier` listing leaves out, and reports as undecided.
+    pub(crate) fn without_undecided(
+        mut self,
+        connector: &SourceConnector,
+        earlier: &LastListing,
+    ) -> Self {
+        if let Some(published) = &earlier.tables
+            && connector.routing.columns.mismatch.fails
+        {
+            self.exposed_columns
+                .retain(|column| !column.is_undecided(published));
+        }
+        self
     }
 }
 

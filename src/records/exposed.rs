@@ -1,5 +1,7 @@
 //! Finds the columns that are published although a rule means to hide them.
 
+use std::collections::BTreeSet;
+
 use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table};
 use super::route_table;
@@ -9,7 +11,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::config::{ColumnMismatch, SourceConnector};
-use crate::source::row::Relation;
+use crate::source::row::{Relation, TableFacts};
 use crate::source::{ColumnRule, Hiding, ResolvedTable, TableRouting};
 
 const IN_KEY: &str = "is hidden in the value, but is published in the key; name other columns of the replica \
@@ -34,10 +36,27 @@ pub(crate) struct ExposedColumn {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Exposure {
     InValue,
+    /// A mask or a truncation does not hide it in change events, which can do without it.
+    Unfit,
     /// No rule removes a column from the record's key.
     InKey,
-    /// The include list hides every column of the table. Accepting the key would publish empty rows.
-    OfTable(UnlistedTable),
+    /// The include list hides every column of the table with this OID. Accepting the key would publish empty rows.
+    OfTable(UnlistedTable, u32),
+}
+
+impl ExposedColumn {
+    /// Whether the column is undecided, and so left out, once the connector has run.
+    pub(crate) fn is_unfit(&self) -> bool {
+        self.exposure == Exposure::Unfit
+    }
+
+    /// Whether a connector that has `published` the tables with these OIDs keeps streaming without the values.
+    pub(crate) fn is_undecided(&self, published: &BTreeSet<u32>) -> bool {
+        match &self.exposure {
+            Exposure::OfTable(_, oid) => !published.contains(oid),
+            _ => self.is_unfit(),
+        }
+    }
 }
 
 impl Exposure {
@@ -67,7 +86,7 @@ pub(crate) fn exposed_columns(
         return vec![ExposedColumn {
             path: table.root.clone(),
             text: table.text(),
-            exposure: Exposure::OfTable(table),
+            exposure: Exposure::OfTable(table, relation.oid),
         }];
     }
     let mut exposed = Vec::new();
@@ -102,8 +121,7 @@ pub(crate) fn exposed_columns(
             continue;
         }
         let bound = table.columns.iter().find(|it| it.index == index);
-        // A truncation hides nothing of a type whose values are never longer.
-        if rule.hidden_as.is_none() && !bound.is_some_and(BoundColumn::is_truncated) {
+        if !is_meant_to_hide(rule, bound) {
             continue;
         }
         let cause = if is_key(index) {
@@ -117,7 +135,11 @@ pub(crate) fn exposed_columns(
                 "column {} {cause}",
                 rule.hidden_as.as_ref().unwrap_or(&path)
             );
-            let exposure = Exposure::of_column(is_key(index));
+            let exposure = if keyed.is_some() && mismatch.fails && !is_key(index) {
+                Exposure::Unfit
+            } else {
+                Exposure::of_column(is_key(index))
+            };
             exposed.push(ExposedColumn {
                 path,
                 text,
@@ -126,6 +148,32 @@ pub(crate) fn exposed_columns(
         }
     }
     exposed
+}
+
+/// Returns the positions of the columns whose mask or truncation does not hide them in the value.
+pub(super) fn unfit_columns(
+    connector: &SourceConnector,
+    relation: &Relation,
+    facts: &TableFacts,
+    rules: &[ColumnRule],
+) -> Vec<usize> {
+    if !rules
+        .iter()
+        .any(|rule| rule.is_shown && (rule.hidden_as.is_some() || rule.truncate.is_some()))
+    {
+        return Vec::new();
+    }
+    let table = Table::new(relation, facts, rules, connector);
+    let unfit = table.columns.iter().filter(|column| {
+        let rule = &rules[column.index];
+        is_meant_to_hide(rule, Some(column)) && cause_in_value(rule, column).is_some()
+    });
+    unfit.map(|column| column.index).collect()
+}
+
+/// A truncation hides nothing of a type whose values are never longer.
+fn is_meant_to_hide(rule: &ColumnRule, bound: Option<&BoundColumn>) -> bool {
+    rule.hidden_as.is_some() || bound.is_some_and(BoundColumn::is_truncated)
 }
 
 fn unlisted_table(connector: &SourceConnector, resolved: &ResolvedTable) -> Option<UnlistedTable> {
@@ -172,8 +220,8 @@ pub(crate) fn verify_hidden(
     let unlisted: Vec<&UnlistedTable> = exposed
         .iter()
         .filter_map(|column| match &column.exposure {
-            Exposure::OfTable(table) => Some(table),
-            Exposure::InValue | Exposure::InKey => None,
+            Exposure::OfTable(table, _) => Some(table),
+            Exposure::InValue | Exposure::Unfit | Exposure::InKey => None,
         })
         .collect();
     if !unlisted.is_empty() {
@@ -185,7 +233,7 @@ pub(crate) fn verify_hidden(
     let paths = Vec::from_iter(exposed.iter().map(|it| it.path.as_str()));
     let hideable = exposed
         .iter()
-        .filter(|column| column.exposure == Exposure::InValue);
+        .filter(|column| matches!(column.exposure, Exposure::InValue | Exposure::Unfit));
     let hideable = Vec::from_iter(hideable.map(|it| it.path.as_str()));
     let problem = Diagnostic::new(causes.join("; ")).within(ColumnMismatch::STOPS);
     let problem = rules

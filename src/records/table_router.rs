@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use super::changes::with_record_key;
 use super::columns::{BoundColumn, Table, UnchangedToast};
+use super::exposed::unfit_columns;
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, message_topic, names, transform};
 use crate::config::{ChangeTransform, DeleteHandling, SourceConnector, TransformKind};
 use crate::source::row::Relation;
+use crate::source::tables::Probes;
 use crate::source::{ResolvedTable, TableRouter, TableRouting, UnroutedTable};
 
 /// The router that takes a table's inserts, or why they are dropped before any.
@@ -68,7 +70,10 @@ pub(crate) fn route_table<'c>(
     match router_of(connector, schema, table) {
         Ok(router) => TableRouting::Routed(router),
         Err(Dropped::NotRouted) if connector.change_events.is_some() => {
-            TableRouting::ChangeEvents(transform::hidden_columns)
+            TableRouting::ChangeEvents(Probes {
+                chain: transform::hidden_columns,
+                unfit: unfit_columns,
+            })
         }
         Err(Dropped::NotRouted) => TableRouting::Unrouted(UnroutedTable {
             warning: unrouted_warning(connector, schema, table),

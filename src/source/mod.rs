@@ -43,7 +43,7 @@ pub(crate) use change_events::{
     ChangeSnapshot, ChangedTables, Deselected, follow_outboxes, is_change_table,
 };
 pub(crate) use listing::list_catalog;
-pub(crate) use named::{EntryTest, name_warnings, new_tables_warning, unmatched_entries};
+pub(crate) use named::{EntryTest, unmatched_entries};
 pub(crate) use outbox::discovery::{OutboxColumns, OutboxTable};
 pub(crate) use outbox::rows::{
     BlockRange, CLEANUP_AGE_DAYS, CleanupPart, CleanupParts, CleanupSigns, ComparedTable,

@@ -27,7 +27,8 @@ use crate::records::{RecordBuilder, route_table, verify_hidden};
 use crate::source::tables::Review;
 use crate::source::{
     Catalog, Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
-    SYNCHRONOUS_STANDBY, Server, check_snapshot, find_table_wait, follow_outboxes, name_warnings,
+    SYNCHRONOUS_STANDBY, Server, check_snapshot, find_table_wait, follow_outboxes,
+    unmatched_entries,
 };
 use crate::start::{Gatherer, Purpose, StartupFacts, Step, known_in, listing_in};
 use crate::verify::outbox::Comparison;
@@ -296,7 +297,12 @@ pub(crate) async fn verify_nothing_is_exposed(
 ) -> Result<(), Failure> {
     verify_names(session, connector, earlier).await?;
     let findings = TableFindings::read(Catalog::new(session), connector).await?;
-    verify_hidden(connector, &findings.exposed_columns)
+    verify_hidden(
+        connector,
+        &findings
+            .without_undecided(connector, earlier)
+            .exposed_columns,
+    )
 }
 
 /// Fails if a start would stop at a name that nobody has decided on. Returns the warnings for what it would leave out.
@@ -336,15 +342,12 @@ async fn check_unseen_columns(
 }
 
 async fn check_names(session: &Session, connector: &SourceConnector, checks: &mut Checks) {
-    match name_warnings(Catalog::new(session), connector).await {
-        Ok((unmatched, include_list)) => {
+    match unmatched_entries(Catalog::new(session), connector, |_| true).await {
+        Ok(unmatched) => {
             for text in unmatched {
                 if !is_part_of_failure(checks, &text) {
                     checks.warn(Subject::DatabaseObjects, text);
                 }
-            }
-            if let Some(text) = include_list {
-                checks.warn(Subject::Records, text);
             }
         }
         Err(failure) => checks.add(Subject::DatabaseObjects, Outcome::not_checked(&failure)),
@@ -386,6 +389,7 @@ async fn check_objects(
     check_names(session, connector, checks).await;
     match TableFindings::read(Catalog::new(session), connector).await {
         Ok(findings) => {
+            let findings = findings.without_undecided(connector, earlier);
             for text in &findings.incomplete_keys {
                 let failure = Failure::config(text);
                 checks.add(Subject::DatabaseObjects, Outcome::Failed(failure));

@@ -24,7 +24,7 @@ impl IncrementalSnapshots {
         for loss in losses.iter().filter(|loss| loss.awaits_decision()) {
             // The check of the publication reports the copies.
             if let Some(warning) = published.take(&loss.without_snapshot())
-                && !loss.is_copy()
+                && !loss.skips_rows()
             {
                 guarded.insert(warning);
             }

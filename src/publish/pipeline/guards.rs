@@ -19,8 +19,9 @@ use crate::publish::incremental::{
 };
 use crate::publish::key_refusals::JudgedTables;
 use crate::publish::partitioning::verify_partitioner;
+use crate::publish::table_findings::TableFindings;
 use crate::publish::tasks::publication::TableLog;
-use crate::records::{RecordBuilder, route_table};
+use crate::records::{ExposedColumn, RecordBuilder, route_table, verify_hidden};
 use crate::source::row::{Details, Event, Relation};
 use crate::source::tables::{Review, StreamedCauses};
 use crate::source::{Catalog, ResolvedTable};
@@ -64,6 +65,15 @@ impl Guards {
         let session = catalog.session();
         let earlier = stored_listing(store);
         let review = Box::pin(Review::read(catalog, connector, route_table, &earlier)).await?;
+        // No migration explains a rule that does not fit at a first start, even if the slot exists already.
+        let is_first = earlier.tables.is_none() && !is_reconnect;
+        if is_first && connector.change_events.is_some() && connector.hides_columns() {
+            let mut exposed = Box::pin(TableFindings::read(catalog, connector))
+                .await?
+                .exposed_columns;
+            exposed.retain(ExposedColumn::is_unfit);
+            verify_hidden(connector, &exposed)?;
+        }
         let known = known_in(facts);
         Box::pin(verify_partitioner(connector, store.topics(), &known)).await?;
         let mut judged = Box::pin(JudgedTables::read(catalog, connector)).await?;

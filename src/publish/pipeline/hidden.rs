@@ -35,7 +35,7 @@ enum Watch {
     Described(Box<DescribedTable>),
     /// The changes of earlier transactions may have been written without the table's row filter.
     FilteredSince(Box<SeenTable>, Xid),
-    /// It may be a copy of an excluded table. It gets a snapshot once the file accepts it.
+    /// It may be a copy of an excluded table, or it has no listed column. It gets a snapshot once the file accepts it.
     Withheld,
 }
 
@@ -95,7 +95,7 @@ impl HiddenColumns {
             Box::pin(self.guard.look_up_excluded(session, &seen)).await?;
             let described = DescribedTable {
                 seen,
-                exposed: exposed_columns(&self.connector, relation, table),
+                exposed: self.exposed(relation, table),
                 resolved: table.clone(),
                 left_out: Vec::new(),
             };
@@ -159,7 +159,9 @@ impl HiddenColumns {
         let oid = change.relation.oid;
         if let Some(Watch::Described(table)) = self.watched.get_mut(&oid) {
             self.guard.advance(change.lsn);
-            verify_hidden(&self.connector, &table.exposed)?;
+            if !table.exposed.is_empty() && !self.guard.skips_rows(&table.seen) {
+                verify_hidden(&self.connector, &table.exposed)?;
+            }
             let watch = match self.guard.admit(table.seen.clone()) {
                 Ok(admission) => {
                     if let Some(log) = &self.log {
@@ -170,7 +172,7 @@ impl HiddenColumns {
                         .unfiltered_before
                         .map(|xid| Watch::FilteredSince(Box::new(table.seen.clone()), xid))
                 }
-                Err(loss) if loss.is_copy() && loss.awaits_decision() => {
+                Err(loss) if loss.skips_rows() && loss.awaits_decision() => {
                     if let Some(log) = &self.log {
                         log.warn_once(LogCode::ColumnUndecided, loss.without_snapshot());
                     }
@@ -213,14 +215,20 @@ impl HiddenColumns {
             .verify_chunks(&self.connector, oid, relation, table)?;
         let mut admitted = table.clone();
         if let Some(seen) = self.guard.see(oid, relation, table) {
-            let exposed = exposed_columns(&self.connector, relation, table);
-            verify_hidden(&self.connector, &exposed)?;
+            verify_hidden(&self.connector, &self.exposed(relation, table))?;
             match self.guard.admit(seen) {
                 Ok(admission) => admitted.leave_out(relation, &admission.left_out),
                 Err(loss) => self.report(&loss)?,
             }
         }
         Ok(admitted)
+    }
+
+    /// The exposed columns, apart from those that the guard leaves out.
+    fn exposed(&self, relation: &Relation, table: &ResolvedTable) -> Vec<ExposedColumn> {
+        let mut exposed = exposed_columns(&self.connector, relation, table);
+        exposed.retain(|column| !column.is_unfit());
+        exposed
     }
 
     fn report(&self, loss: &LostRestriction) -> Result<(), Failure> {

@@ -33,8 +33,8 @@ use crate::publish::table_findings::TableFindings;
 use crate::records::route_table;
 use crate::source::tables::{NameGuard, Review};
 use crate::source::{
-    Catalog, Coverage, LateTable, PublicationReport, UpdateCount, list_catalog, merge_problems,
-    prepare_publication, read_coverage, set_identities,
+    Catalog, Coverage, LastListing, LateTable, PublicationReport, UpdateCount, list_catalog,
+    merge_problems, prepare_publication, read_coverage, set_identities,
 };
 use crate::verify::outbox::horizon::postpone_recovery;
 
@@ -125,9 +125,11 @@ impl TableLog {
         &self,
         catalog: Catalog<'_>,
         connector: &SourceConnector,
+        earlier: &LastListing,
         telemetry: &Telemetry,
     ) -> Result<(), Failure> {
         let findings = TableFindings::read(catalog, connector).await?;
+        let findings = findings.without_undecided(connector, earlier);
         for text in &findings.unskipped {
             self.warn_once(LogCode::ReplicaIdentityNotFull, text.clone());
         }
@@ -292,7 +294,8 @@ pub(in crate::publish) async fn prepare(
         telemetry,
     )
     .await?;
-    log.report_records(catalog, connector, telemetry).await?;
+    log.report_records(catalog, connector, &earlier, telemetry)
+        .await?;
     if !log.logged.lock().has_record_warnings {
         for (code, warning) in Box::pin(record_warnings(catalog, connector, &earlier)).await? {
             log.warn_once(code, warning);
@@ -432,7 +435,7 @@ impl PublicationCheck {
             .report_late(catalog, &connector, &[], ownership, telemetry)
             .await?;
         self.log
-            .report_records(catalog, &connector, telemetry)
+            .report_records(catalog, &connector, &earlier, telemetry)
             .await?;
         Ok(coverage.problems().is_empty())
     }

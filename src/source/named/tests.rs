@@ -2,7 +2,6 @@ use std::collections::HashSet;
 
 use super::EntryTest;
 use super::hiding::hash;
-use super::new_tables::selects_unlisted_tables;
 use super::unmatched::warnings;
 use crate::config::{Renamed, SourceConnector};
 use crate::offset::HiddenNames;
@@ -230,7 +229,10 @@ fn a_field_must_be_found_by_its_own_transform() {
     };
     assert_eq!(problem("value", "type=MaskField$Value fields=ssn"), None);
     let (_, lines) = problem("value", "type=MaskField$Value fields=snn").unwrap();
-    assert_eq!(lines, "transforms.value.fields=ssn");
+    assert_eq!(
+        lines,
+        "transforms.value.fields=ssn column.rule.absent.list=snn"
+    );
     for options in [
         "type=MaskField$Key fields=ssn",
         "type=ReplaceField$Key exclude=ssn",
@@ -247,27 +249,6 @@ fn a_field_must_be_found_by_its_own_transform() {
     ] {
         let options = format!("type=TimestampConverter$Value field=born target.type={target}");
         assert_eq!(problem("date", &options).is_some(), coarsens, "{target}");
-    }
-}
-
-#[test]
-fn an_include_list_must_cover_the_tables_that_a_wildcard_will_select() {
-    for (tables, columns, expected) in [
-        ("public.item,public.(outbox|x)", "public.item.id", false),
-        ("", "public.item.id", true),
-        (r"empty\..*", "public.item.id", true),
-        (r"public.item,empty\..*", r"public.item.id,empty\..*", false),
-        ("public.item.*", "public.item.id", true),
-        (r"t\d+.orders", "t1.orders.id", true),
-        (r"t\d+.orders", r"t\d+.orders.id", false),
-    ] {
-        let connector = SourceConnector::for_test(&[
-            CHANGES,
-            ("table.include.list", tables),
-            ("column.include.list", columns),
-        ]);
-        let found = selects_unlisted_tables(&connector, &catalog());
-        assert_eq!(found, expected, "{tables} {columns}");
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn unmatched_entries(
 }
 
 /// The wanted entries, without those that have a [test of their own](super::EntryTest) or are declared absent.
-pub(super) fn checked_entries(
+fn checked_entries(
     connector: &SourceConnector,
     is_wanted: impl Fn(&NamedEntry) -> bool,
 ) -> Vec<&NamedEntry> {

@@ -9,7 +9,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::log::LogCode;
 use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
 use crate::source::catalog::{Column, Table, TableName};
-use crate::source::tables::ProbeChain;
+use crate::source::tables::Probes;
 
 const HEADERS: &str = "table.field.event.headers";
 
@@ -21,7 +21,7 @@ pub(crate) enum TableRouting<'c> {
     Routed(TableRouter<'c>),
     Filtered,
     /// No router takes them, so they are change events; holds the way to find what those hide.
-    ChangeEvents(ProbeChain),
+    ChangeEvents(Probes),
     Unrouted(UnroutedTable),
 }
 

@@ -263,13 +263,19 @@ impl Check<'_> {
         let breaks_writes = self.connector.change_events.is_some()
             && state.needs_identity
             && lacks_identity(table, state);
+        // Whether it may be published at all comes before its replica identity.
+        let is_undecided = !missing.is_empty()
+            && self
+                .losses
+                .iter()
+                .any(|loss| loss.skips_rows() && loss.withholds(table));
         // With a slot, the operator may have removed the filter on purpose.
         if (entry.is_none() || !self.has_backlog)
             && let Some(problem) = missing_row_filter(self.connector, table, Some(state))
         {
             let problems = vec![(Severity::Fatal, problem)];
             self.add_problems(table, LogCode::TableNotPublished, problems);
-        } else if unfit.is_empty() && breaks_writes {
+        } else if unfit.is_empty() && breaks_writes && !is_undecided {
             self.without_identity(table, state, missing.is_empty(), existing.in_use);
         } else if unfit.is_empty() {
             self.addition(table, &missing, existing);

@@ -49,11 +49,11 @@ impl OtherReaders {
                     .iter()
                     .map(|column| Hiding::of(&names.rule(&connector.routing.columns, &column.name)))
                     .collect();
-                if let TableRouting::ChangeEvents(probe) =
+                if let TableRouting::ChangeEvents(probes) =
                     routing(connector, &relation.schema, &relation.table)
                     && !connector.routing.transforms.is_empty()
                 {
-                    columns.extend(probe(connector, &relation, &resolved.facts));
+                    columns.extend((probes.chain)(connector, &relation, &resolved.facts));
                 }
                 if columns.iter().any(|column| *column > Hiding::Nothing) {
                     hiding.push(sender.oid);

@@ -36,7 +36,8 @@ pub(crate) use listing::{
     CapturedTable, CapturedTables, Destination, PartitionedTable, RecordShape, ShapeOf,
     StreamTables, captured_tables, streamed_tables, usable_key,
 };
+pub(crate) use restrictions::Probes;
+pub(super) use restrictions::Restrictions;
 pub(crate) use restrictions::{
     ColumnDecisions, Hiding, LastListing, LostRestriction, NameGuard, Review, SeenTable,
 };
-pub(super) use restrictions::{ProbeChain, Restrictions};

@@ -14,7 +14,7 @@ fn failing(scene: &Scene, rule: &str, columns: &str) -> Connector {
     connector(scene).set(rule, columns)
 }
 
-/// Expects `check` and a start to fail with `text`, and returns the file with the lines of the error.
+/// Expects `check` and a start to fail with `text`, and returns the file with the first line of the error.
 #[track_caller]
 fn follow_stop(scene: &mut Scene, mut connector: Connector, text: &str) -> Connector {
     let worker = scene.worker();
@@ -24,7 +24,7 @@ fn follow_stop(scene: &mut Scene, mut connector: Connector, text: &str) -> Conne
     let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.expect_exit(2, &[text]);
     wait_for_disconnect(scene.client());
-    for step in Step::logged_in(&exit_message(&mut walpost)) {
+    if let Some(step) = Step::logged_in(&exit_message(&mut walpost)).first() {
         let (property, value) = step.text.split_once('=').unwrap();
         connector = connector.set(property, value);
     }
@@ -160,18 +160,6 @@ fn check_and_a_start_name_the_entries_without_a_match() {
     walpost.wait_complaint(&[TABLE]);
     walpost.wait_complaint(&[COLUMN]);
     walpost.stop();
-}
-
-#[test]
-fn check_warns_of_an_include_list_beside_a_wildcard_for_tables() {
-    let scene = scene("include_list");
-    let named = failing(&scene, "column.include.list", "public.orders.id");
-    let open = named.clone().set("table.include.list", r"public\..*");
-    for (connector, warns) in [(named, false), (open, true)] {
-        let checked = run_files(&["check"], &scene.worker(), &[&connector]).expect(0);
-        let found = checked.warnings().contains("the first row of a new table");
-        assert_eq!(found, warns, "{checked:#?}");
-    }
 }
 
 #[test]

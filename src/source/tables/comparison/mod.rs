@@ -191,7 +191,9 @@ fn compare(
             }
             None => add_memberships(&mut known, table),
             // The stream skips none of its changes, so the decision alone needs no snapshot.
-            Some(loss) if loss.awaits_decision() => keep_memberships(&mut known, before, table),
+            Some(loss) if loss.awaits_decision() && !loss.skips_rows() => {
+                keep_memberships(&mut known, before, table)
+            }
             Some(_) => {}
         }
     }

@@ -257,6 +257,10 @@ fn see(
     let rules = names.rules(connector, &relation);
     let names = names.into_names();
     let mut seen = SeenTable::new(connector, routing, &relation, facts.as_ref(), &rules, names);
+    for column in seen.columns.iter_mut().filter(|column| column.is_unfit) {
+        let sent = publication.columns(table);
+        column.is_unfit = sent.iter().any(|sent| sent.name == column.name);
+    }
     let membership = Membership::of(table, publication);
     if let Some(listed) = &membership.column_list {
         for column in &mut seen.columns {

@@ -22,7 +22,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
-use crate::offset::{HiddenNames, OffsetStore};
+use crate::offset::{Doubt, HiddenNames, OffsetStore};
 use crate::postgres::Session;
 use crate::source::catalog::Catalog;
 use crate::source::resolved::ResolvedTable;
@@ -70,7 +70,7 @@ impl Review {
         }
         warnings.extend(undecided::renamed_out_of_list(connector, &names, &listed));
         // The check of the publication reports the copies that it does not add.
-        for copy in losses.iter().filter(|loss| loss.is_copy()) {
+        for copy in losses.iter().filter(|loss| loss.skips_rows()) {
             if listed.published(copy.sender).is_some() {
                 warnings.push(copy.without_snapshot());
             }
@@ -113,7 +113,14 @@ impl Review {
                 });
                 was_withheld && left_out.is_none_or(|names| !names.contains(name))
             });
-            if gains_column && seen.has_change_events {
+            // Its rule still says that it is hidden.
+            let gains_unfit_column = seen.columns.iter().any(|column| {
+                let mut doubts = earlier
+                    .iter()
+                    .filter_map(|table| table.undecided.get(&column.name));
+                column.is_accepted && doubts.any(|doubt| *doubt == Doubt::Unfit)
+            });
+            if (gains_column || gains_unfit_column) && seen.has_change_events {
                 oids.push(seen.oid);
             }
         }
@@ -357,6 +364,14 @@ impl NameGuard {
     pub(crate) fn undecided_columns(&self, seen: &SeenTable) -> Vec<String> {
         self.store
             .with_hidden_names(|names| left_out_of(&self.connector, names, seen))
+    }
+
+    /// Whether [`Self::admit`] would find that the stream must skip the rows of `seen`.
+    pub(crate) fn skips_rows(&self, seen: &SeenTable) -> bool {
+        self.store.with_hidden_names(|names| {
+            let cause = Judge::new(&self.connector, names).cause(seen);
+            cause.is_some_and(|cause| cause.skips_rows())
+        })
     }
 
     /// Judges the table before its first row, and remembers its names if it may be published.

@@ -112,8 +112,13 @@ fn keeps_all_of(conversion: &TimestampConversion, type_oid: u32) -> bool {
     }
 }
 
-/// Finds what the transforms hide of each column. The caller provides it, because `source` knows no records.
-pub(crate) type ProbeChain = fn(&SourceConnector, &Relation, &TableFacts) -> Vec<Hiding>;
+/// Finds what a table's change events hide. The caller provides it, because `source` knows no records.
+pub(crate) struct Probes {
+    /// Returns what the transforms hide of each column.
+    pub(crate) chain: fn(&SourceConnector, &Relation, &TableFacts) -> Vec<Hiding>,
+    /// Returns the positions of the columns that their mask or truncation does not hide.
+    pub(crate) unfit: fn(&SourceConnector, &Relation, &TableFacts, &[ColumnRule]) -> Vec<usize>,
+}
 
 /// Returns what the transforms hide of each column, if those for which `is_unnamed` holds had names that no
 /// transform knows. `facts` may be absent if there are no transforms.
@@ -126,7 +131,7 @@ pub(super) fn by_transforms(
 ) -> Vec<Hiding> {
     match (routing, facts) {
         (TableRouting::Filtered, _) => vec![Hiding::All; relation.columns.len()],
-        (TableRouting::ChangeEvents(probe), Some(facts))
+        (TableRouting::ChangeEvents(probes), Some(facts))
             if !connector.routing.transforms.is_empty() =>
         {
             let mut relation = relation.clone();
@@ -135,7 +140,7 @@ pub(super) fn by_transforms(
                     column.name = format!("\0unnamed{index}");
                 }
             }
-            probe(connector, &relation, facts)
+            (probes.chain)(connector, &relation, facts)
         }
         _ => vec![Hiding::Nothing; relation.columns.len()],
     }

@@ -127,6 +127,10 @@ impl<'a> Judge<'a> {
             return None;
         }
         let fails = self.connector.routing.columns.mismatch.fails;
+        // Skipping the changes of a table that has been published would lose them.
+        if fails && seen.has_no_listed_column && earlier.is_empty() {
+            return Some(Cause::NoListedColumn);
+        }
         // The first that is seen of a renamed root may be a new partition. A partition that was published under
         // its root's name is first seen when it is detached.
         let may_continue_a_root =
@@ -252,6 +256,9 @@ impl<'a> Judge<'a> {
     ) -> Option<Doubt> {
         let rules = &self.connector.routing.columns;
         let name = &column.name;
+        if column.is_unfit {
+            return Some(Doubt::Unfit);
+        }
         if column.is_accepted {
             return self.doubt_of_accepted(seen, earlier, column, treatment);
         }

@@ -20,6 +20,8 @@ const TABLES_PAGE: &str = "docs/hide-columns.md#a-mask-or-filter-no-longer-appli
 pub(super) enum Cause {
     Columns(Vec<UndecidedColumn>),
     Exclusion(ExcludedTable),
+    /// The table is new, and `column.include.list` names none of its columns.
+    NoListedColumn,
     RowFilter(RowFilter),
     /// The slot has changes from a time without the row filter. They precede this LSN, if that is known.
     UnfilteredChanges(Option<Lsn>),
@@ -28,6 +30,13 @@ pub(super) enum Cause {
 }
 
 impl Cause {
+    pub(super) fn skips_rows(&self) -> bool {
+        match self {
+            Self::Exclusion(excluded) => excluded.is_copy,
+            _ => matches!(self, Self::NoListedColumn),
+        }
+    }
+
     /// The columns without which the table can be published, if nothing else speaks against it.
     pub(super) fn left_out(&self, connector: &SourceConnector) -> Option<&[UndecidedColumn]> {
         let Self::Columns(columns) = self else {
@@ -92,8 +101,7 @@ impl LostRestriction {
         let is_detached = names.is_detached(seen);
         let awaits_publication =
             matches!(cause, Cause::RowFilter(_)) || names.had_column_list(seen);
-        let is_copy = matches!(&cause, Cause::Exclusion(excluded) if excluded.is_copy);
-        let urgency = if is_detached || is_copy {
+        let urgency = if is_detached || cause.skips_rows() {
             Urgency::Never
         } else if seen.is_published() {
             Urgency::AtOnce
@@ -112,15 +120,15 @@ impl LostRestriction {
     }
 
     /// Whether none of the table's changes is published until the file decides. The next one stops the connector,
-    /// unless the table [is a copy](Self::is_copy).
+    /// unless the stream [skips its rows](Self::skips_rows).
     pub(crate) fn awaits_decision(&self) -> bool {
         self.fails
     }
 
-    /// Whether it has exactly the columns of an excluded table. No consumer has any of its rows yet, so the stream may
-    /// skip them.
-    pub(crate) fn is_copy(&self) -> bool {
-        matches!(&self.cause, Cause::Exclusion(excluded) if excluded.is_copy)
+    /// Whether it is a copy of an excluded table, or a new one without a listed column. No consumer has any of its rows
+    /// yet, so the stream may skip them.
+    pub(crate) fn skips_rows(&self) -> bool {
+        self.cause.skips_rows()
     }
 
     pub(in crate::source::tables) fn is_unconfirmed(&self) -> bool {
@@ -150,7 +158,7 @@ impl LostRestriction {
 
     /// Returns the warning that a published table gets no snapshot.
     pub(crate) fn without_snapshot(&self) -> Diagnostic {
-        if self.fails && self.is_copy() {
+        if self.fails && self.skips_rows() {
             return self.with_effect("so walpost publishes none of its rows");
         }
         if self.fails {
@@ -223,6 +231,17 @@ fn describe(
             problem
         }
         Cause::Exclusion(excluded) => of_exclusion(connector, seen, excluded),
+        Cause::NoListedColumn => {
+            let problem = Diagnostic::new(format!("column.include.list names no column of the new table {label}"));
+            let names: Vec<&str> = seen.names.iter().map(String::as_str).collect();
+            let listed = ColumnMismatch::extended(&connector.routing.columns.filter.include, []);
+            let root = ColumnMismatch::expression(seen.names.last().unwrap_or(label));
+            let instruction = "Or, to publish all its columns, set this instead";
+            let publish = Step::setting(instruction, "column.include.list", &format!("{listed},{root}[.].*"));
+            keep_table_hidden(connector, problem, &names)
+                .step(publish.manual())
+                .see("docs/change-events-tables.md#a-new-table-outside-the-include-list")
+        }
         Cause::RowFilter(filter) => {
             let mut problem = Diagnostic::new(format!("{label} has lost its row filter"));
             let steps = restore_steps(connector, names, seen, Some(filter));

@@ -35,7 +35,7 @@ mod usage;
 pub(super) use current::RestrictionRows;
 pub(crate) use current::Restrictions;
 pub(crate) use guard::{NameGuard, Review};
-pub(crate) use hiding::{Hiding, ProbeChain};
+pub(crate) use hiding::{Hiding, Probes};
 pub(crate) use loss::LostRestriction;
 pub(crate) use seen::SeenTable;
 pub(crate) use stored::{LastListing, Verdict};

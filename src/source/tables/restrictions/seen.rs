@@ -31,6 +31,8 @@ pub(crate) struct SeenTable {
     pub(super) is_listed: bool,
     pub(super) is_named_by_rule: bool,
     pub(super) has_change_events: bool,
+    /// Its change events would have no values, because `column.include.list` names none of its columns.
+    pub(super) has_no_listed_column: bool,
 }
 
 /// Which of a table's columns can reach Kafka.
@@ -58,6 +60,8 @@ pub(super) struct SeenColumn {
     pub(super) is_accepted: bool,
     /// Nothing hides a part of it but a transform that coarsens dates.
     pub(super) is_coarsened: bool,
+    /// Its mask or truncation does not hide it, and the file does not accept that.
+    pub(super) is_unfit: bool,
     pub(super) usage: Option<Usage>,
     /// Why it is left out. Only [`SeenTable::without`] sets this.
     pub(super) doubt: Option<Doubt>,
@@ -154,6 +158,13 @@ impl SeenTable {
         let lists = &connector.routing.columns.filter;
         let has_change_events = matches!(routing, TableRouting::ChangeEvents(_));
         let is_table_listed = lists.include.is_empty() || rules.iter().any(|rule| rule.is_shown);
+        let mismatch = &connector.routing.columns.mismatch;
+        let unfit = match (&routing, facts) {
+            (TableRouting::ChangeEvents(probes), Some(facts)) if mismatch.fails => {
+                (probes.unfit)(connector, relation, facts, rules)
+            }
+            _ => Vec::new(),
+        };
         let mut columns = Vec::new();
         for (at, (column, rule)) in relation.columns.iter().zip(rules).enumerate() {
             let is_coarsened = has_change_events
@@ -172,14 +183,11 @@ impl SeenTable {
                 is_outside_include_list: !rule.is_shown && !lists.include.is_empty(),
                 by_transform,
                 is_coarsened,
+                is_unfit: unfit.contains(&at) && !mismatch.accepts_column(&names, &column.name),
                 usage: Usage::of(connector, &routing, relation, facts, at),
                 doubt: None,
                 is_key: column.key && relation.replica_identity != b'f',
-                is_accepted: connector
-                    .routing
-                    .columns
-                    .mismatch
-                    .accepts_exactly(&names, &column.name),
+                is_accepted: mismatch.accepts_exactly(&names, &column.name),
                 is_chosen: if_unnamed[at] > transformed[at]
                     || included.any(|it| it.spells_column(&names, &column.name)),
             });
@@ -201,6 +209,7 @@ impl SeenTable {
                 && is_table_listed
                 && is_named_by_rule(connector, &names),
             has_change_events,
+            has_no_listed_column: has_change_events && !is_table_listed && !rules.is_empty(),
             names,
             output,
             columns,
@@ -253,6 +262,6 @@ impl SeenTable {
     pub(super) fn shown_columns(&self) -> impl Iterator<Item = (&SeenColumn, Treatment)> {
         let columns = self.columns.iter();
         let columns = columns.filter_map(|column| Some((column, column.treatment?)));
-        columns.filter(|(_, treatment)| *treatment < Treatment::Hidden)
+        columns.filter(|(column, treatment)| column.is_unfit || *treatment < Treatment::Hidden)
     }
 }

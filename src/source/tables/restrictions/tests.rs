@@ -46,7 +46,10 @@ fn filtered(table: Table) -> Table {
 }
 
 fn routing<'c>(_: &'c SourceConnector, _: &str, _: &str) -> TableRouting<'c> {
-    TableRouting::ChangeEvents(|_, _, _| unreachable!("there are no transforms"))
+    TableRouting::ChangeEvents(super::Probes {
+        chain: |_, _, _| unreachable!("there are no transforms"),
+        unfit: |_, _, _, _| Vec::new(),
+    })
 }
 
 fn connector(properties: &[(&str, &str)]) -> SourceConnector {
@@ -150,7 +153,7 @@ impl Stored {
                 .diagnostic()
                 .summary;
             let cause = summary.split_once(": ").unwrap().1;
-            if !loss.is_copy() {
+            if !loss.skips_rows() {
                 return format!("stop: {cause}");
             }
             names.note_copy(&loss.cause);
@@ -663,13 +666,17 @@ fn a_listed_column_that_is_renamed_is_reported_until_the_list_changes() {
 }
 
 #[test]
-fn an_include_list_needs_no_decisions() {
+fn an_include_list_needs_a_decision_only_on_a_new_table() {
     let stored = Stored::after(&[INCLUDED], &[ITEM]);
     let later = [
         table(1, "item", "id note tax extra"),
         table(2, "copy", "id ssn"),
     ];
-    assert_eq!(stored.verdict(&[INCLUDED], &later), "");
+    assert_eq!(stored.verdict(&[INCLUDED], &later[..1]), "");
+    assert_eq!(
+        stored.verdict(&[INCLUDED], &later),
+        "column.include.list names no column of the new table s.copy"
+    );
 }
 
 #[test]

@@ -46,6 +46,7 @@ impl UndecidedColumn {
             Doubt::MayBeRenamed(name) | Doubt::TookAcceptedName(name) => {
                 format!("may be the hidden column {name}")
             }
+            Doubt::Unfit => "is not hidden by its mask or truncation".to_owned(),
             Doubt::MayBeUnlisted => "may have been outside a column list".to_owned(),
             Doubt::New => "is new in a table that hides another".to_owned(),
             Doubt::MayReplace(name) => {
@@ -272,6 +273,9 @@ fn explain(mut problem: Diagnostic, column: &UndecidedColumn) -> Diagnostic {
         Doubt::MayReplace(hidden) => problem.detail(format!(
             "Since {hidden} was dropped, no wildcard accepts a new column of {}. Your decision on {path} ends that.",
             column.table
+        )),
+        Doubt::Unfit => problem.detail(format!(
+            "The rule for {path} does not apply to its type, or a truncation takes the place of its mask."
         )),
         _ => problem,
     }

@@ -2,7 +2,9 @@
 
 use serde_json::json;
 
-use super::{ACCEPT_LIST, EXCLUDE_LIST, Site, TABLE_LIST, alternative_in, setting_in};
+use super::{
+    ACCEPT_LIST, EXCLUDE_LIST, Site, TABLE_LIST, alternative_in, setting_in, wait_undecided,
+};
 use crate::commands::init_for::{members, prepare};
 use crate::support::{Kafka, Postgres, Scene};
 
@@ -16,6 +18,11 @@ fn a_misspelled_rule_stops_a_first_start_before_it_creates_anything() {
     assert_eq!(members(&mut site.scene), None);
     assert_eq!(site.scene.confirmed(), None);
     assert_eq!(setting_in(&checked.text()), setting_in(&error));
+    let text = checked.text();
+    assert!(
+        text.find("exclude.list=").unwrap() < text.find("absent.list=").unwrap(),
+        "{text}"
+    );
 
     site.paste(&setting_in(&error));
     site.run(&["check"]).expect(0);
@@ -142,6 +149,77 @@ fn a_type_that_no_mask_fits_stops_both_snapshots_until_the_file_decides() {
         );
         walpost.stop();
     }
+}
+
+#[test]
+fn a_column_that_no_mask_fits_after_a_migration_is_left_out() {
+    let mut site = Site::new("retyped");
+    site.unset(EXCLUDE_LIST);
+    site.unset("migration.strategy");
+    site.set("column.mask.with.3.chars", ".*ssn.*");
+    let mut walpost = site.start();
+    assert_eq!(site.changes("item"), "r1");
+    site.sql(
+        "alter table item alter ssn type jsonb using to_jsonb(ssn), add has_ssn boolean default true;
+         insert into item values (2, 'b', to_jsonb($secret::text))",
+    );
+    let cause = "public.item.has_ssn is not hidden by its mask";
+    let decision = wait_undecided(&mut walpost, cause);
+    assert_eq!(
+        decision.hide,
+        format!("{EXCLUDE_LIST}=public.item.has_ssn,public.item.ssn")
+    );
+    assert_eq!(site.rows("item")[1], json!({"id": 2, "note": "b"}));
+    site.stop(walpost);
+    site.run(&["check"]).expect(0).says(&[cause]);
+    let preview = site.run(&["preview"]).expect(0).stdout;
+    assert!(!preview.contains("\"has_ssn\""), "{preview}");
+
+    let mut walpost = site.start();
+    assert_eq!(wait_undecided(&mut walpost, cause), decision);
+    site.set(EXCLUDE_LIST, "public.item.ssn");
+    let mut walpost = site.decide(walpost, &format!("{ACCEPT_LIST}=public.item.has_ssn"));
+    site.scene.tail("public.item").at_least(4);
+    assert_eq!(
+        site.rows("item")[0],
+        json!({"id": 1, "note": "a", "has_ssn": true})
+    );
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
+}
+
+#[test]
+fn a_new_table_outside_the_include_list_is_withheld_until_the_file_decides() {
+    let mut site = Site::new("unlisted");
+    site.create_topic("tag");
+    site.sql("create publication $publication for all tables");
+    site.set("publication.autocreate.mode", "disabled");
+    site.unset(EXCLUDE_LIST);
+    site.unset(TABLE_LIST);
+    site.set("column.include.list", "public.item.id,public.item.note");
+    let mut walpost = site.start().allowing_codes(&["table_withheld"]);
+    site.sql(
+        "create table tag (id int primary key, label text); insert into tag values (1, 'x');
+         insert into item values (2, 'b', $secret)",
+    );
+    assert_eq!(site.changes("item"), "r1 c2");
+    let cause = "names no column of the new table public.tag";
+    let decision = wait_undecided(&mut walpost, cause);
+    site.stop(walpost);
+    site.run(&["check"]).expect(0).says(&[cause]);
+
+    site.sql("insert into tag values (2, 'y'); insert into item values (3, 'c', $secret)");
+    let walpost = site.start().allowing_codes(&["table_withheld"]);
+    assert_eq!(site.changes("item"), "r1 c2 c3");
+    assert_eq!(site.changes("tag"), "");
+    let mut walpost = site.decide(walpost, &decision.publish);
+    site.scene.tail("public.tag").at_least(2);
+    assert_eq!(
+        site.rows("tag"),
+        json!([{"id": 1, "label": "x"}, {"id": 2, "label": "y"}])
+    );
+    walpost.stop();
+    site.assert_secret_is_in_no_topic();
 }
 
 #[test]

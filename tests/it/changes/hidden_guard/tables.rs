@@ -240,6 +240,20 @@ fn a_copy_of_an_excluded_table_is_withheld_until_the_file_decides() {
 }
 
 #[test]
+fn a_copy_without_a_key_is_reported_as_a_copy() {
+    let mut site = Site::new("keyless_copy");
+    site.sql("create table private (id int primary key, pin text)");
+    site.unset(TABLE_LIST);
+    site.set("table.exclude.list", "public.private");
+    let walpost = site.start();
+    site.stop(walpost);
+    site.sql("create table backup as table private");
+    site.run(&["check"])
+        .expect(0)
+        .says(&["public.backup was created with exactly the columns"]);
+}
+
+#[test]
 fn an_excluded_table_that_is_swapped_in_for_a_published_one_needs_no_decision() {
     let mut site = excluding("swapped_in");
     site.sql("update private set ssn = null");
