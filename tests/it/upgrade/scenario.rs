@@ -183,7 +183,9 @@ impl Deployment {
         let files: Vec<&Connector> = connectors.iter().map(|(_, file)| file).collect();
         let mut walpost = Walpost::start(&scene.worker(), &files)
             .allowing("dead-letter")
-            .allowing("have no header version");
+            .allowing("have no header version")
+            // The sink has an event whose earlier version never comes, and warns of it after a minute.
+            .allowing_codes(&["sink_version_awaited"]);
         walpost.wait_ready();
         walpost.wait_streaming();
         for (key, n, kind) in [("a", 1, "T"), ("a", 2, "?"), ("a", 3, "T"), ("b", 4, "?")] {
