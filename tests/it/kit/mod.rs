@@ -19,7 +19,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Relay, Scene, codes, kafka, ports, wait};
+use crate::support::{Kafka, Postgres, Relay, Scene, codes, consumer, kafka, ports, wait};
 
 #[test]
 fn a_server_of_our_own_stops_and_starts_with_its_data() {
@@ -109,6 +109,17 @@ fn records_written_are_records_read() {
         (four.json()["n"].as_i64(), four.timestamp),
         (Some(4), Some(4))
     );
+}
+
+#[test]
+fn a_topic_whose_records_have_expired_is_read_to_its_end() {
+    let scene = Scene::new("kit");
+    let topic = scene.topic("order");
+    scene.kafka.create_topic(&topic, 1, &[]);
+    consumer::write(&scene.kafka.bootstrap(), &topic, "key", "value");
+    let starts = [((topic.clone(), 0), 1)].into();
+    scene.kafka.delete_records_before(&starts);
+    assert!(scene.follow(&[&topic]).drain_to_end().is_empty());
 }
 
 #[test]

@@ -81,12 +81,13 @@ impl Tail {
         lookup: &EndLookup,
     ) -> Option<Result<TopicPartitionList, TopicPartitionList>> {
         let assignment = self.consumer.assignment().unwrap();
-        let ends = lookup.end_offsets(&assignment)?;
+        let ends = lookup.offsets(&assignment, Offset::End)?;
+        let starts = lookup.offsets(&assignment, Offset::Beginning)?;
         let deadline = Instant::now() + PATIENCE;
         loop {
             self.take(Duration::from_millis(2));
             let positions = self.positions(&assignment);
-            if is_at(&positions, &ends) {
+            if is_at(&positions, &starts, &ends) {
                 return Some(Ok(ends));
             }
             if Instant::now() > deadline {
@@ -121,10 +122,16 @@ fn offset_in(list: &TopicPartitionList, topic: &str, partition: i32) -> i64 {
         .max(0)
 }
 
-fn is_at(positions: &TopicPartitionList, ends: &TopicPartitionList) -> bool {
+/// A partition whose records have all expired gives a consumer no position, and starts at its end.
+fn is_at(
+    positions: &TopicPartitionList,
+    starts: &TopicPartitionList,
+    ends: &TopicPartitionList,
+) -> bool {
     ends.elements().iter().all(|end| {
         let (topic, partition) = (end.topic(), end.partition());
-        offset_in(positions, topic, partition) >= offset_in(ends, topic, partition)
+        let start = offset_in(starts, topic, partition);
+        offset_in(positions, topic, partition).max(start) >= offset_in(ends, topic, partition)
     })
 }
 
@@ -143,27 +150,27 @@ impl EndLookup {
     }
 
     /// The result is a new list: one that the client has returned would block its shutdown.
-    fn end_offsets(&self, of: &TopicPartitionList) -> Option<TopicPartitionList> {
+    fn offsets(&self, of: &TopicPartitionList, side: Offset) -> Option<TopicPartitionList> {
         let at = |topic: &str, partition, offset| ((topic.to_owned(), partition), offset);
         let wanted = of.elements().into_iter();
         let request: TopicPartitionList = wanted
-            .map(|wanted| at(wanted.topic(), wanted.partition(), Offset::End))
+            .map(|wanted| at(wanted.topic(), wanted.partition(), side))
             .collect();
         if request.count() == 0 {
             return Some(request);
         }
         hold(self.client.client(), &self.bootstrap);
         #[expect(clippy::disallowed_methods, reason = "this client cannot fetch")]
-        let ends = self
+        let found = self
             .client
             .offsets_for_times(request, Duration::from_secs(2))
-            .inspect_err(|error| eprintln!("cannot list the end offsets: {error}"))
+            .inspect_err(|error| eprintln!("cannot list the offsets: {error}"))
             .ok()?;
-        let ends = ends.elements().into_iter();
+        let ends = found.elements().into_iter();
         ends.map(|end| {
             let is_known = end.error().is_ok() && matches!(end.offset(), Offset::Offset(_));
             if !is_known {
-                eprintln!("no end offset for {}: {:?}", end.topic(), end.error());
+                eprintln!("no offset for {}: {:?}", end.topic(), end.error());
             }
             is_known.then(|| at(end.topic(), end.partition(), end.offset()))
         })
