@@ -93,11 +93,11 @@ pub(crate) struct ClusterTopics {
 /// `rest.write`: who may change connectors over HTTP without a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writers {
-    /// Whoever can only be on this machine: listeners bound to loopback.
+    /// Clients of a listener that is bound to loopback.
     Local,
-    /// Whoever addresses any listener as `localhost`, as through a container's port that is published on loopback.
+    /// Clients that address any listener as `localhost`, as through a container's port that is published on loopback.
     Localhost,
-    /// Whoever reaches a listener.
+    /// Every client.
     All,
 }
 

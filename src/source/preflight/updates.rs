@@ -44,7 +44,7 @@ pub(super) async fn missing_updates(
             }
         }
     }
-    // Whoever skips updates has asked for the row as it was inserted, but not for poison events.
+    // A file that skips updates asks for the row as it was inserted, but not for poison events.
     if !has_outbox || (is_skipped && tombstone_steps.is_empty()) {
         return Ok(None);
     }

@@ -79,7 +79,7 @@ impl TableNames {
                 column.is_former = true;
                 column.number = None;
             }
-            // Whoever decides on a new column has seen what became of the dropped one.
+            // A decision on a new column shows that the user has seen what became of the dropped one.
             column.is_dropped &= !has_decision;
             !is_gone || !self.undecided.contains_key(name)
         });
