@@ -3,7 +3,7 @@
 use super::destination::PublishedTable;
 use super::identity::transform_refusal;
 use super::with_record_key;
-use crate::config::SourceConnector;
+use crate::config::{ChangeTransform, IdentityEffect, SourceConnector, Transform, TransformKind};
 use crate::records::columns::Table;
 use crate::records::{null_defaults, raw_topic, transform};
 use crate::source::row::{Relation, TableFacts};
@@ -34,14 +34,35 @@ pub(crate) fn record_shape(
     let (destination, keys_by_partitioner) = published
         .map(|table| table.destination())
         .unwrap_or_default();
+    let key: Vec<usize> = table.key.iter().map(|column| column.index).collect();
+    let chain = transform::possible_transforms(&connector.routing.transforms, table.topic.clone());
+    let mut final_key = key.clone();
+    for transform in &chain {
+        if transform.kind.effects().identity == IdentityEffect::TakesKeyFromValue {
+            final_key = transform::key_columns(connector, relation, facts);
+            final_key.retain(|at| Hiding::of(&rules[*at]) == Hiding::Nothing);
+        } else if transform_refusal(transform, final_key.len()).is_some() {
+            final_key.clear();
+            break;
+        }
+    }
     RecordShape {
+        final_key,
+        has_table_in_key: chain.into_iter().any(adds_table_to_key),
         destination,
         keys_by_partitioner,
         value: table.columns.iter().map(|it| it.index).collect(),
-        key: table.key.iter().map(|it| it.index).collect(),
+        key,
         key_schemas: table.key.iter().map(|it| it.schema.json(false)).collect(),
         replaces_null: has_nullable_default && !null_defaults::remedies(connector).is_empty(),
     }
+}
+
+fn adds_table_to_key(transform: &Transform) -> bool {
+    matches!(
+        &transform.kind,
+        TransformKind::Change(ChangeTransform::LogicalTable(options)) if options.key_field.is_some()
+    )
 }
 
 /// Whether a rule or a transform may keep one of the `columns` out of both the key and the value.

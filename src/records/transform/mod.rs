@@ -28,7 +28,7 @@ pub(super) use lookup::{
 };
 pub(super) use message::subject;
 pub(crate) use probe::found_fields;
-pub(super) use probe::{hidden_columns, missed_columns};
+pub(super) use probe::{hidden_columns, key_columns, missed_columns};
 use record::ChainRecord;
 pub(super) use record::{Raw, RawContent};
 use structs::Layout;

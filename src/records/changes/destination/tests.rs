@@ -4,6 +4,7 @@ use super::*;
 use crate::postgres::row::Column;
 use crate::records::record_shape;
 use crate::source::row::{ColumnFacts, PgType, PgTypeKind};
+use crate::source::tables::RecordShape;
 
 const AVRO: &str = "key.converter=io.confluent.connect.avro.AvroConverter \
     key.converter.schema.registry.url=http://a";
@@ -22,9 +23,9 @@ const BY_AMOUNT: &str = "message.key.columns=public.item:amount";
 const PARTITIONED: &str = "transforms=t t.type=PartitionRouting t.partition.payload.fields=change.id \
     t.partition.topic.num=2";
 
-/// The destination of `item (id int primary key, note text default 'x', amount numeric(8, 2))`. The `settings` are
+/// The records of `item (id int primary key, note text default 'x', amount numeric(8, 2))`. The `settings` are
 /// words such as `name=value`, in which `t.` and `u.` stand for the prefixes of two transforms.
-fn destination(settings: &str) -> Destination {
+fn shape(settings: &str) -> RecordShape {
     let base = "change.events=true topic.prefix=shop table.include.list=public.item \
         key.converter=JsonConverter value.converter=JsonConverter";
     let mut properties = std::collections::BTreeMap::new();
@@ -84,7 +85,40 @@ fn destination(settings: &str) -> Destination {
             snapshot_type: None,
         });
     }
-    record_shape(&connector, &relation, &facts, &rules).destination
+    record_shape(&connector, &relation, &facts, &rules)
+}
+
+fn destination(settings: &str) -> Destination {
+    shape(settings).destination
+}
+
+#[test]
+fn the_final_key_has_the_columns_that_decide_which_record_is_replaced() {
+    let by_id = format!("{FROM_VALUE} t.fields=id");
+    let renamed = "transforms=u,r,t u.type=ExtractNewRecordState transforms.r.type=ReplaceField$Value \
+        transforms.r.renames=id:old,note:id t.type=ValueToKey t.fields=id";
+    for (settings, expected) in [
+        ("", &[0][..]),
+        (EXTRACT, &[0]),
+        (LOGICAL, &[0]),
+        (ONE_TOPIC, &[0]),
+        (&by_id, &[0]),
+        (FROM_VALUE, &[1]),
+        (renamed, &[1]),
+        (BY_AMOUNT, &[2]),
+        (PARTITIONED, &[]),
+        ("transforms=t t.type=TimestampRouter", &[]),
+        ("transforms=t t.type=MaskField$Key t.fields=id", &[]),
+        (&format!("{UNWRAP} u.route.by.field=note"), &[]),
+        (
+            &format!("{EXTRACT} message.key.columns=public.item:id,note"),
+            &[],
+        ),
+    ] {
+        assert_eq!(shape(settings).final_key, expected, "{settings}");
+    }
+    assert!(shape(LOGICAL).has_table_in_key);
+    assert!(!shape(ONE_TOPIC).has_table_in_key);
 }
 
 /// Whether the topic and the key change if the settings `added` join those `before`.

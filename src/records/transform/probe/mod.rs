@@ -48,6 +48,24 @@ pub(in crate::records) fn hidden_columns(
     both.map(|(first, second)| first.max(second)).collect()
 }
 
+/// The positions of the columns that the key has after the transforms.
+pub(in crate::records) fn key_columns(
+    connector: &SourceConnector,
+    relation: &Relation,
+    facts: &TableFacts,
+) -> Vec<usize> {
+    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let columns = ProbeColumn::all(connector, relation, facts);
+    let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
+    let mut in_key = HashSet::new();
+    if let Some(record) = &trace.record {
+        add_texts(&record.key.value, &mut in_key);
+    }
+    (0..columns.len())
+        .filter(|at| in_key.contains(columns[*at].markers[0].as_str()))
+        .collect()
+}
+
 /// The columns that a transform is to mask or to remove, and that stay in the value because the record has no such
 /// field at that point. Each position has the property that names the column.
 pub(in crate::records) fn missed_columns(

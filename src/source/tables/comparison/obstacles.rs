@@ -1,9 +1,14 @@
 //! Why a table must not get an automatic snapshot.
+//!
+//! Only a topic that mirrors its table may get the table's rows again: each row has its own key there, and that key's
+//! last record is the row's present state. Any other topic is a log of events, whose consumers would process every
+//! event again, in the order of the table's key. Filling a new topic repeats nothing.
 
 use crate::common::text::some_of;
 use crate::config::{MigrationStrategy, SnapshotMode, SourceConnector};
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::known::KnownTables;
+use crate::source::tables::known::published::Parent;
 use crate::source::tables::listing::CapturedTable;
 
 const NAMED_COLUMNS: usize = 5;
@@ -63,6 +68,10 @@ impl KnownTables {
             return Some(format!("{property} rules it out"));
         } else if table.chunk_key.is_err() {
             "it has no usable key"
+        } else if !self.has_only_unsent_rows(oid)
+            && let Some(flaw) = self.mirror_flaw(connector, table)
+        {
+            flaw
         } else if definition.shape.replaces_null {
             LOSES_NULL
         } else if self.exceeds_max_rows(connector, oid, rows) {
@@ -73,6 +82,47 @@ impl KnownTables {
             return None;
         };
         Some(reason.to_owned())
+    }
+
+    /// Returns why the topic of `table` is not known to mirror it.
+    pub(crate) fn mirror_flaw(
+        &self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Option<&'static str> {
+        let routing = &connector.routing;
+        let lacks_updates = self
+            .options
+            .is_some_and(|options| !options.operations.has_updates());
+        if !routing.insert_events || !routing.update_events || lacks_updates {
+            Some("its inserts or updates are skipped, so its topic may be a log of events")
+        } else if !has_key_of_row(table) {
+            Some(
+                "its records are not keyed or routed by the row's key alone, so its topic may be a log of events",
+            )
+        } else if !routing.transforms.is_empty() && self.shares_keys(table) {
+            Some("it shares its topic with another table, whose rows may have the same keys")
+        } else {
+            None
+        }
+    }
+
+    /// Whether a router gives `table` the topic of another table, and no field of the key tells them apart. The
+    /// partitions of one table count as that table.
+    fn shares_keys(&self, table: &CapturedTable) -> bool {
+        let shape = &table.definition.shape;
+        let present = &self.published.present;
+        let own = present.iter().find(|own| own.oid == table.origin.oid);
+        let root = own.map(|own| &own.parent);
+        !shape.has_table_in_key
+            && present.iter().any(|other| {
+                let is_sibling = other.parent != Parent::None && Some(&other.parent) == root;
+                other.oid != table.origin.oid
+                    && !is_sibling
+                    && self
+                        .destination(other.oid)
+                        .is_some_and(|stored| stored.current.topic == shape.destination.topic)
+            })
     }
 
     /// Whether the stale values or unsent rows of `table` get an automatic snapshot.
@@ -110,4 +160,22 @@ impl KnownTables {
             table.definition.shape.replaces_null.then_some(LOSES_NULL)
         }
     }
+}
+
+/// Whether the records of `table` keep all columns of a unique index in their key.
+fn has_key_of_row(table: &CapturedTable) -> bool {
+    let definition = &table.definition;
+    let shape = &definition.shape;
+    let has_usable_key = table.chunk_key.iter().flatten().all(|name| {
+        shape
+            .final_key
+            .iter()
+            .any(|at| definition.relation.columns[*at].name == *name)
+    });
+    let has_other_index = definition.key_constraint.is_some()
+        && shape
+            .key
+            .iter()
+            .all(|at| shape.final_key.contains(at) && definition.facts.columns[*at].not_null);
+    (table.chunk_key.is_ok() && has_usable_key) || has_other_index
 }

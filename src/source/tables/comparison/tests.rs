@@ -276,3 +276,19 @@ fn a_detached_partition_is_read_only_if_it_may_have_left_the_stream() {
         assert_eq!(known.is_marked(7), has_left);
     }
 }
+
+#[test]
+fn a_topic_without_inserts_or_updates_is_no_mirror() {
+    for (skipped, is_mirror) in [("t", true), ("d", true), ("u,d,t", false), ("c", false)] {
+        let connector = SourceConnector::for_test(&[
+            ("change.events", "true"),
+            ("topic.prefix", "shop"),
+            ("table.include.list", "s.t"),
+            ("key.converter", "JsonConverter"),
+            ("value.converter", "JsonConverter"),
+            ("skipped.operations", skipped),
+        ]);
+        let flaw = KnownTables::default().mirror_flaw(&connector, &table(1));
+        assert_eq!(flaw.is_none(), is_mirror, "{skipped}");
+    }
+}

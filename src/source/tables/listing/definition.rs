@@ -44,6 +44,11 @@ pub(crate) struct RecordShape {
     pub(crate) value: Vec<usize>,
     /// The same for the key, in its order.
     pub(crate) key: Vec<usize>,
+    /// The columns that are the key after the transforms. Empty if a transform can give different rows one key, or
+    /// routes a record by its content or time.
+    pub(crate) final_key: Vec<usize>,
+    /// A logical router adds the table's name to the key.
+    pub(crate) has_table_in_key: bool,
     /// The schemas of the key's fields, as `JsonConverter` writes them.
     pub(crate) key_schemas: String,
     /// A NULL in one of the columns is published as its default.

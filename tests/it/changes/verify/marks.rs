@@ -251,16 +251,25 @@ fn a_remedy_clears_what_preceded_it_whether_or_not_that_was_noticed() {
 fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
     let reported = [
         ("big", "migration.snapshot.max.rows"),
+        ("grouped", "a log of events"),
         ("hiding", "hides a column"),
+        ("merged_a", "shares its topic"),
+        ("merged_b", "shares its topic"),
         ("nullable", "a NULL"),
         ("rekeyed", "two keys"),
         ("unwanted", "snapshot.include.collection.list"),
     ];
     let mut scene = database("burst", &reported.map(|(table, _)| table));
     scene.sql("insert into big select generate_series(2, 20); analyze big");
+    scene.sql("alter table grouped replica identity full");
     let connector = file(&scene)
         .set("migration.strategy", "snapshot")
         .set("migration.snapshot.max.rows", "10")
+        .set("message.key.columns", "public.grouped:note")
+        .set("transforms", "merge")
+        .set("transforms.merge.type", "RegexRouter")
+        .set("transforms.merge.regex", "(.*merged)_.")
+        .set("transforms.merge.replacement", "$1_a")
         .set("value.converter.replace.null.with.default", "true")
         .set("column.exclude.list", "public.hiding.note")
         .set("column.rule.mismatch.accept.list", "public[.]hiding[.].*")
@@ -275,7 +284,7 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
     }
     site.scene
         .sql("alter table orders add a int not null default 1");
-    assert_eq!(marks(&mut site).len(), 6);
+    assert_eq!(marks(&mut site).len(), reported.len() + 1);
     site.scene.sql("alter table orders rename a to b");
     site.walpost.wait_log("incremental snapshot completed");
     assert_eq!(
