@@ -16,6 +16,11 @@ pub(crate) const REQUEST_OVERHEAD: usize = 2048;
 /// default (`socket.request.max.bytes` 100 MiB), since they close the connection on a larger one.
 pub(crate) const RECORD_BYTES: usize = 104_857_600 - REQUEST_OVERHEAD;
 
+/// librdkafka 2.16 converts `metadata.max.age.ms` to microseconds in 32 bits. After an overflow, its cache
+/// entries expire at once. The age is three refresh intervals, also by librdkafka's default.
+const MAX_REFRESH_MS: i64 = i32::MAX as i64 / 1000 / 3;
+const REFRESH_INTERVAL: &str = "topic.metadata.refresh.interval.ms";
+
 /// How a Java property is translated.
 enum Rule {
     /// librdkafka has it under this name with the same meaning.
@@ -53,6 +58,7 @@ const RULES: &[(&str, Option<Role>, Rule)] = &[
     ("send.buffer.bytes", None, Convert(send_buffer)),
     ("receive.buffer.bytes", None, Convert(receive_buffer)),
     ("metadata.max.age.ms", None, Convert(metadata_age)),
+    (REFRESH_INTERVAL, None, Convert(refresh_interval)),
     ("metadata.max.idle.ms", None, Skip),
     ("metadata.recovery.strategy", None, Skip),
     ("metadata.recovery.rebootstrap.trigger.ms", None, Skip),
@@ -311,14 +317,15 @@ fn max_idle(name: &str, value: &str, out: &mut Translation) {
 
 fn metadata_age(name: &str, value: &str, out: &mut Translation) {
     if let Some(age) = parse_integer(name, value, out) {
-        let refresh = age.clamp(10, 3_600_000);
-        out.set(
-            "topic.metadata.refresh.interval.ms",
-            name,
-            &refresh.to_string(),
-        );
-        let keep = refresh.saturating_mul(3).min(86_400_000);
-        out.set("metadata.max.age.ms", name, &keep.to_string());
+        let refresh = age.clamp(10, MAX_REFRESH_MS);
+        out.set(REFRESH_INTERVAL, name, &refresh.to_string());
+        out.set("metadata.max.age.ms", name, &(3 * refresh).to_string());
+    }
+}
+
+fn refresh_interval(name: &str, value: &str, out: &mut Translation) {
+    if let Some(millis) = parse_integer(name, value, out) {
+        out.set(name, name, &millis.min(MAX_REFRESH_MS).to_string());
     }
 }
 

@@ -95,6 +95,23 @@ fn java_names_become_librdkafkas() {
 }
 
 #[test]
+fn the_age_of_metadata_fits_32_bits_in_microseconds() {
+    for name in ["metadata.max.age.ms", "topic.metadata.refresh.interval.ms"] {
+        for value in ["715828", "900000", "3600000"] {
+            let settings = translated(&[(name, value)]);
+            let refresh: i32 = settings
+                .number("topic.metadata.refresh.interval.ms")
+                .unwrap();
+            let age = settings
+                .number("metadata.max.age.ms")
+                .unwrap_or(3 * refresh);
+            assert!(age.checked_mul(1000).is_some(), "{name}={value}");
+            assert_eq!(refresh, 715_827, "{name}={value}");
+        }
+    }
+}
+
+#[test]
 fn what_would_break_order_or_completeness_is_not_taken_over() {
     for (java, value, ours) in [
         ("acks", "1", "acks"),

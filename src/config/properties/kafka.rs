@@ -44,7 +44,7 @@ pub(in super::super) static KAFKA: Family = Family {
         refused("partitioner.ignore.keys", Kind::Flag, "false", "Choose partitions without the key.", "events of one key would lose their order"),
         no_effect("partitioner.adaptive.partitioning.enable", Kind::Flag, "true", "Prefer fast brokers for records without a key.", NO_COUNTERPART),
         no_effect("partitioner.availability.timeout.ms", Kind::Millis(0), "0", "When a broker counts as slow.", NO_COUNTERPART),
-        works("metadata.max.age.ms", Kind::Millis(1), "300000", "Metadata refresh interval."),
+        works("metadata.max.age.ms", Kind::Millis(1), "300000", "Metadata refresh interval. walpost refreshes at least every 12 minutes."),
         no_effect("metadata.max.idle.ms", Kind::Millis(0), "300000", "Metadata expiry of idle topics.", NO_COUNTERPART),
         no_effect("metadata.recovery.strategy", Kind::Choice(&["none", "rebootstrap"]), "rebootstrap", "What to do when no broker is left.", REBOOTSTRAPS),
         no_effect("metadata.recovery.rebootstrap.trigger.ms", Kind::Millis(0), "300000", "Delay before rebootstrapping.", REBOOTSTRAPS),
