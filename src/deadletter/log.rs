@@ -28,8 +28,9 @@ use crate::kafka::{
 /// How long a topic just created may take to appear.
 const CREATION: Duration = Duration::from_secs(10);
 const AUDIT_LOOKUP: Duration = Duration::from_secs(1);
-/// Room for what was too large elsewhere: about what a broker takes in one request.
-const MAX_MESSAGE_BYTES: &str = "104857600";
+/// The `max.message.bytes` to ask for in turn, before the broker's default. The first is about what a broker takes
+/// in one request, which leaves room for what was too large elsewhere. Managed services have the others as caps.
+const RECORD_LIMITS: [usize; 4] = [100 << 20, 32 << 20, 20 << 20, 8 << 20];
 
 pub(super) const GROUP: &str = "walpost-dead-letters";
 pub(super) const LETTERS: &str = "dead-letter topic";
@@ -189,18 +190,17 @@ impl Log {
 
     async fn ensure_both(&self, audited: bool, creation: Creation) -> Result<(), Failure> {
         let admin = Inspector::open(&self.properties)?;
-        let room = BTreeMap::from([("max.message.bytes", MAX_MESSAGE_BYTES)]);
-        self.ensure(&admin, LETTERS, &self.topics.topic, room, creation)
-            .await?;
+        self.ensure(
+            &admin,
+            LETTERS,
+            &self.topics.topic,
+            &RECORD_LIMITS,
+            creation,
+        )
+        .await?;
         if audited {
-            self.ensure(
-                &admin,
-                AUDIT,
-                &self.topics.audit_topic(),
-                BTreeMap::new(),
-                creation,
-            )
-            .await?;
+            self.ensure(&admin, AUDIT, &self.topics.audit_topic(), &[], creation)
+                .await?;
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl Log {
         admin: &Inspector,
         what: &str,
         topic: &str,
-        settings: BTreeMap<&str, &str>,
+        record_limits: &[usize],
         creation: Creation,
     ) -> Result<(), Failure> {
         if admin
@@ -242,26 +242,26 @@ impl Log {
         {
             return self.check(admin, what, topic).await;
         }
-        // Kept for ever: a letter that a broker deletes would release its aggregate.
-        let settings = settings
-            .into_iter()
-            .chain([("cleanup.policy", "delete"), ("retention.ms", "-1")])
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect();
-        let plan = TopicSpec {
-            topic,
-            partitions: 1,
-            replication_factor: self.topics.replication_factor,
-            settings: &settings,
+        let mut limits = record_limits.iter().copied();
+        let (is_new, max_message_bytes) = loop {
+            let limit = limits.next();
+            let plan = TopicSpec {
+                topic,
+                partitions: 1,
+                replication_factor: self.topics.replication_factor,
+                settings: &topic_settings(limit),
+            };
+            match admin.create(&plan, creation).await {
+                Ok(is_new) => break (is_new, limit),
+                Err(error) if limit.is_some() && may_reject_a_setting(error.code) => {}
+                Err(error) => return Err(creation.mark(&error, not_created(what, &plan, &error))),
+            }
         };
-        let created = admin.create(&plan, creation).await;
-        let is_new =
-            created.map_err(|error| creation.mark(&error, not_created(what, &plan, &error)))?;
         if creation == Creation::ValidateOnly {
             return Ok(());
         }
         if is_new {
-            tracing::info!(topic, "created the {what}");
+            tracing::info!(topic, max_message_bytes, "created the {what}");
         }
         match admin.partition_count(topic, CREATION).await? {
             Some(_) if is_new => Ok(()),
@@ -527,6 +527,27 @@ impl Tail {
     }
 }
 
+/// Records are kept for ever: a letter that a broker deletes would release its aggregate.
+fn topic_settings(max_message_bytes: Option<usize>) -> BTreeMap<String, String> {
+    let mut settings = BTreeMap::from([
+        ("cleanup.policy".to_owned(), "delete".to_owned()),
+        ("retention.ms".to_owned(), "-1".to_owned()),
+        ("retention.bytes".to_owned(), "-1".to_owned()),
+    ]);
+    if let Some(bytes) = max_message_bytes {
+        settings.insert("max.message.bytes".to_owned(), bytes.to_string());
+    }
+    settings
+}
+
+/// Services differ in the code with which they reject a value above their cap.
+fn may_reject_a_setting(code: Code) -> bool {
+    matches!(
+        code,
+        Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation
+    )
+}
+
 fn not_created(what: &str, plan: &TopicSpec<'_>, error: &RequestError) -> Failure {
     let code = error.code;
     let attempt = format!("create {what} {:?}", plan.topic);
@@ -534,8 +555,8 @@ fn not_created(what: &str, plan: &TopicSpec<'_>, error: &RequestError) -> Failur
         Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
             Failure::retriable(format!(
                 "{attempt}: {}; grant CREATE on the topic or the cluster to the producer's \
-                 principal, or create it with one partition, cleanup.policy=delete and \
-                 retention.ms=-1",
+                 principal, or create it with one partition, cleanup.policy=delete, \
+                 retention.ms=-1 and retention.bytes=-1",
                 describe(code)
             ))
             .coded(LogCode::KafkaAclMissing)

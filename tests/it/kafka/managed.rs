@@ -1,7 +1,7 @@
 //! Throttling, policies and limits of managed Kafka services, imitated by a gateway.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::support::connection_limit::ConnectionLimit;
@@ -15,6 +15,7 @@ const UNKNOWN_SERVER_ERROR: i16 = -1;
 const UNKNOWN_TOPIC: i16 = 3;
 const LEADER_NOT_AVAILABLE: i16 = 5;
 const RECORD_LIST_TOO_LARGE: i16 = 18;
+const INVALID_CONFIG: i16 = 40;
 const INVALID_REQUEST: i16 = 42;
 const POLICY_VIOLATION: i16 = 44;
 const INVALID_RECORD: i16 = 87;
@@ -149,6 +150,39 @@ fn a_rejected_topic_creation_quotes_the_broker() {
             |_| true,
         );
         walpost.expect_exit(2, &[gateway::POLICY_MESSAGE, "cluster policy", property]);
+    }
+}
+
+#[test]
+fn the_dead_letter_topic_gets_the_largest_limit_that_the_cluster_allows() {
+    for (cap, code, expected) in [
+        (32 << 20, INVALID_CONFIG, Some(32 << 20)),
+        (20 << 20, POLICY_VIOLATION, Some(20 << 20)),
+        (10 << 20, INVALID_REQUEST, Some(8 << 20)),
+        (2 << 20, POLICY_VIOLATION, None),
+    ] {
+        let (mut scene, gateway, worker) = stage();
+        let dlq = scene.topic("dlq");
+        let connector = tolerant(&scene).set("errors.deadletterqueue.topic.name", &dlq);
+        let last_request = Arc::new(Mutex::new(None));
+        let (topic, requested) = (dlq.clone(), Arc::clone(&last_request));
+        let rule = (gateway::CREATE_TOPICS, dlq.clone(), code);
+        reject(&gateway, rule, move |request| {
+            // The audit topic's name contains that of the dead-letter topic.
+            if request.topic_setting(&topic, "retention.ms").is_none() {
+                return false;
+            }
+            let limit = request.topic_setting(&topic, "max.message.bytes");
+            let limit: Option<usize> = limit.map(|bytes| bytes.parse().unwrap());
+            let retention = request.topic_setting(&topic, "retention.bytes");
+            *requested.lock().unwrap() = Some((limit, retention));
+            limit.is_some_and(|bytes| bytes > cap)
+        });
+        let _walpost = start(&worker, &connector);
+        scene.events("order", "k", 1, 1);
+        assert_eq!(delivered(&mut scene), [1].into());
+        let created = last_request.lock().unwrap().clone();
+        assert_eq!(created, Some((expected, Some("-1".to_owned()))));
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard, Weak};
 use std::thread;
 use std::time::Duration;
 
-use kafka_protocol::messages::{ApiVersionsResponse, MetadataResponse};
+use kafka_protocol::messages::{ApiVersionsResponse, CreateTopicsRequest, MetadataResponse};
 
 use super::delay::first_readable;
 use super::wire::{read_frame, write_frame};
@@ -77,6 +77,20 @@ impl Request {
         let broker = TcpStream::connect(("127.0.0.1", port)).unwrap();
         write_frame(&broker, &self.0).unwrap();
         read_frame(&broker).unwrap();
+    }
+
+    /// The value that a CreateTopics request gives to a setting of `topic`.
+    pub(crate) fn topic_setting(&self, topic: &str, name: &str) -> Option<String> {
+        if self.api() != CREATE_TOPICS {
+            return None;
+        }
+        let topics = self.body::<CreateTopicsRequest>().topics;
+        let topic = topics.iter().find(|new| new.name.as_str() == topic)?;
+        let setting = topic
+            .configs
+            .iter()
+            .find(|config| config.name.as_str() == name)?;
+        Some(setting.value.as_ref()?.as_str().to_owned())
     }
 
     pub(crate) fn contains(&self, text: &str) -> bool {
