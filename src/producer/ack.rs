@@ -52,7 +52,7 @@ pub(super) struct Acks {
     slots: Box<[BatchSlot]>,
     released_records: AtomicU64,
     released_bytes: AtomicU64,
-    /// Topic, partition and offset of each acknowledged [`LAST`] record.
+    /// Topic, partition and offset of each acknowledged [`LAST`] record. The offset is negative if it is unknown.
     batches: Mutex<Vec<(String, i32, i64)>>,
     /// Notified when a batch or a [`LAST`] record is acknowledged, and when the producer fails.
     pub(super) changed: Notify,

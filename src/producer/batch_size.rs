@@ -30,7 +30,7 @@ struct Learned {
     last_stall: Option<(Instant, Duration)>,
     /// The longest time that records may wait; set once records have expired by waiting longer.
     longest_wait: Option<Duration>,
-    /// The ids of the topics that went missing while records were in flight.
+    /// The ids of the topics that went missing, or may have been recreated, while records were in flight.
     missing_topics: HashMap<String, u128>,
 }
 

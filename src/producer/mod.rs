@@ -441,8 +441,12 @@ impl Producer {
     /// The anomalies since the last call.
     pub(crate) fn take_anomalies(&mut self) -> Anomalies {
         let mut anomalies = Anomalies::default();
+        let mut doubtful = BTreeSet::new();
         for client in self.dispatcher.pool.clients() {
-            client.take_anomalies(&mut anomalies);
+            doubtful.extend(client.take_anomalies(&mut anomalies));
+        }
+        for topic in &doubtful {
+            self.dispatcher.check_order(topic);
         }
         anomalies.reordered.extend(self.take_recreated_topics());
         if self.transactions.is_some() {

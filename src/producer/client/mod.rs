@@ -12,6 +12,7 @@ pub(super) mod reports;
 mod spans;
 pub(super) mod transport;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -286,18 +287,24 @@ impl Client {
         }
     }
 
-    /// Moves this client's anomalies into `all`.
-    pub(super) fn take_anomalies(&self, all: &mut Anomalies) {
+    /// Moves this client's anomalies into `all`. Returns the topics whose order is in doubt.
+    pub(super) fn take_anomalies(&self, all: &mut Anomalies) -> BTreeSet<String> {
         // A sequence error that only follows a rejection is not fatal, and reorders nothing.
         let lost_sequence = matches!(self.fatal(), Some((Code::OutOfOrderSequenceNumber, _)));
         let mut rejections = self.reports().rejections.lock();
+        let mut doubtful = BTreeSet::new();
         for (topic, records) in std::mem::take(&mut rejections.unconfirmed) {
-            all.reordered.insert(topic.clone());
+            match self.transport {
+                Transport::Librdkafka => doubtful.insert(topic.clone()),
+                // It has seen a later batch succeed, and does not pass that batch's offset on.
+                Transport::Batching(_) => all.reordered.insert(topic.clone()),
+            };
             *all.unconfirmed.entry(topic).or_default() += records;
         }
         if lost_sequence {
-            all.reordered.append(&mut rejections.out_of_sequence);
+            doubtful.append(&mut rejections.out_of_sequence);
         }
+        doubtful
     }
 
     fn first_rejection(&self) -> Option<Rejection> {

@@ -149,11 +149,15 @@ impl ProducerContext for Reports {
         if let Some(spans) = &self.spans {
             spans.end(message, outcome, opaque & !LAST);
         }
-        if let Err(code) = outcome {
-            return self.record_rejection(code, message, opaque);
+        match outcome {
+            Ok(()) => {
+                self.errors.clear();
+                self.acks.acknowledge(opaque);
+            }
+            // The partition's next offset shows whether the broker has stored it.
+            Err(kafka::UNCONFIRMED) => self.record_rejection(kafka::UNCONFIRMED, message, opaque),
+            Err(code) => return self.record_rejection(code, message, opaque),
         }
-        self.errors.clear();
-        self.acks.acknowledge(opaque);
         if opaque & LAST != 0 {
             self.acks
                 .acknowledge_batch(message.topic(), message.partition(), message.offset());

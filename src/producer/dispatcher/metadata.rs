@@ -142,15 +142,36 @@ impl Dispatcher {
         self.fail_for_topic(name, "it was deleted and recreated");
     }
 
-    /// Fails the producer, because the topic may be recreated at any moment. Its id tells a later producer whether
-    /// that has happened.
+    /// The topic's id tells a later producer whether the topic was recreated under the records in flight.
+    fn suspect_recreation(&mut self, name: &str) {
+        match self.watch.topic_id(self.topics[name].watched) {
+            Some(id) => self.learned.set_missing_topic(name, id),
+            // Without ids, nothing can rule it out.
+            None => self.recreated_in_flight.push(name.to_owned()),
+        }
+    }
+
+    /// Judges a topic in which the failed producer had a record without an offset, or a rejected sequence number.
+    ///
+    /// A broker that restarts causes both with the log in order: it rejects the retry of a batch that it has stored,
+    /// and recognizes the next one. So only an offset that is too low, or another topic id, shows a reordering.
+    pub(in crate::producer) fn check_order(&mut self, name: &str) {
+        // A failed producer only takes its last acknowledgements.
+        self.dispatch(Urgency::Normal);
+        let Some(topic) = self.topics.get(name) else {
+            return;
+        };
+        if topic.queues.iter().any(|&index| self.queues[index].has_gap) {
+            self.recreated_in_flight.push(name.to_owned());
+        } else if !self.recreated_in_flight.iter().any(|known| known == name) {
+            self.suspect_recreation(name);
+        }
+    }
+
+    /// Fails the producer, because the topic may be recreated at any moment.
     fn on_topic_missing(&mut self, name: &str) {
         if self.has_records_in_flight(name) {
-            match self.watch.topic_id(self.topics[name].watched) {
-                Some(id) => self.learned.set_missing_topic(name, id),
-                // Without ids, nothing can rule it out.
-                None => self.recreated_in_flight.push(name.to_owned()),
-            }
+            self.suspect_recreation(name);
         }
         let reason =
             "the broker does not know it; either it was deleted, or the broker is still starting";

@@ -457,6 +457,8 @@ impl Dispatcher {
         metadata::record_wait(&mut self.delayed, &queue.topic, now - batch.queued_at);
         if !is_contiguous {
             self.watch.mark_unverified_ack(topic.watched, now);
+            // A record without an offset fails the producer first. An earlier gap is a late report of a retry.
+            queue.has_gap &= self.pool.has_failed();
         }
         let broker = &mut self.brokers[queue.broker];
         broker.in_flight[batch.client] -= 1;

@@ -146,6 +146,8 @@ pub(in crate::producer) struct PartitionQueue {
     pub(in crate::producer) end: i64,
     /// The offset of the last acknowledged record.
     last_offset: Option<i64>,
+    /// An acknowledged offset was too low for the log to have all earlier records.
+    pub(super) has_gap: bool,
 }
 
 impl PartitionQueue {
@@ -171,6 +173,7 @@ impl PartitionQueue {
             has_old_timestamp: false,
             end: 0,
             last_offset: None,
+            has_gap: false,
         }
     }
 
@@ -327,8 +330,14 @@ impl PartitionQueue {
 
     /// Removes and returns the oldest in-flight batch, whose last record was acknowledged at
     /// `offset`. Also returns whether the batch follows the previous one in the log, as it would
-    /// not in a recreated topic.
+    /// not in a recreated topic. A batch without an offset counts as a part of the next one.
     pub(super) fn acknowledged(&mut self, offset: i64) -> Option<(Batch, bool)> {
+        if offset < 0 {
+            let records = self.in_flight.front()?.records;
+            self.in_flight.get_mut(1)?.records += records;
+            self.in_flight.pop_front();
+            return None;
+        }
         let batch = self.in_flight.pop_front()?;
         if self.in_flight.is_empty() {
             self.in_flight.shrink_to(IDLE_CAPACITY);
@@ -336,6 +345,7 @@ impl PartitionQueue {
         self.end = offset + 1;
         let previous = self.last_offset.replace(offset);
         let follows = previous.is_some_and(|previous| offset - previous >= batch.records as i64);
+        self.has_gap |= previous.is_some() && !follows;
         let clients = self.acknowledged_at.len().max(batch.client + 1);
         self.acknowledged_at.resize(clients, None);
         self.acknowledged_at[batch.client] = Some(Instant::now());
@@ -346,6 +356,38 @@ impl PartitionQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_offset_must_leave_room_for_the_records_that_have_none() {
+        // The offsets of three batches of two records.
+        for (offsets, has_gap) in [
+            ([9, 11, 13], false),
+            ([9, -1, 13], false),
+            // Another producer has written in between.
+            ([9, -1, 20], false),
+            ([9, -1, 11], true),
+            // The topic is a new one.
+            ([9, -1, 1], true),
+        ] {
+            let mut queue = PartitionQueue::new("orders".into(), 0, 0, TransportKind::Librdkafka);
+            let batch = Batch {
+                client: 0,
+                bytes: 0,
+                records: 2,
+                alone: false,
+                largest: (0, 0),
+                disconnects: 0,
+                queued_at: Instant::now(),
+                sent_at: Instant::now(),
+            };
+            queue.in_flight.extend([batch; 3]);
+            for offset in offsets {
+                queue.acknowledged(offset);
+            }
+            assert_eq!(queue.has_gap, has_gap, "{offsets:?}");
+            assert_eq!(queue.end, offsets[2] + 1, "{offsets:?}");
+        }
+    }
 
     /// The length of the first batch of 1,000 records of `size` bytes, each handed over in `micros`.
     async fn batch_length(limits: BatchLimits, size: usize, micros: u64, alone: usize) -> usize {

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::support::gateway::produce::{
-    NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS_AFTER_APPEND, NOT_LEADER_OR_FOLLOWER, Outcome,
-    ProduceFault, REQUEST_TIMED_OUT, Selection, UNKNOWN_TOPIC_OR_PARTITION,
+    NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS_AFTER_APPEND, NOT_LEADER_OR_FOLLOWER,
+    OUT_OF_ORDER_SEQUENCE_NUMBER, Outcome, ProduceFault, REQUEST_TIMED_OUT, Selection,
+    UNKNOWN_TOPIC_OR_PARTITION,
 };
 use crate::support::gateway::{Action, Gateway, METADATA};
 use crate::support::kafka::Options;
@@ -188,6 +189,8 @@ fn retriable_errors_and_a_lost_response_keep_the_order() {
         Outcome::FailAfterAppend(NOT_ENOUGH_REPLICAS_AFTER_APPEND),
         Outcome::FailAfterAppend(REQUEST_TIMED_OUT),
         Outcome::DropResponse,
+        // After a restart, a broker recognizes only the last batch that it has stored.
+        Outcome::FailAfterAppend(OUT_OF_ORDER_SEQUENCE_NUMBER),
     ];
     std::thread::scope(|scope| {
         for exactly_once in [false, true] {
@@ -202,6 +205,7 @@ fn retriable_errors_and_a_lost_response_keep_the_order() {
                     stage.first_deliveries()
                 };
                 assert_eq!(numbers, Vec::from_iter(1..=stage.written));
+                assert!(!stage.has_warned(OUT_OF_ORDER));
             });
         }
     });

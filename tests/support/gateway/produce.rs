@@ -17,6 +17,7 @@ pub(crate) const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 pub(crate) const REQUEST_TIMED_OUT: i16 = 7;
 pub(crate) const NOT_ENOUGH_REPLICAS: i16 = 19;
 pub(crate) const NOT_ENOUGH_REPLICAS_AFTER_APPEND: i16 = 20;
+pub(crate) const OUT_OF_ORDER_SEQUENCE_NUMBER: i16 = 45;
 pub(crate) const KAFKA_STORAGE_ERROR: i16 = 56;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
