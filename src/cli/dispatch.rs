@@ -22,8 +22,7 @@ use crate::common::text::escape_controls;
 use crate::config::{Config, Connector, LoadRequest, Loaded, Notice, Problem, properties};
 use crate::dry_run;
 use crate::observability::{
-    flush_log, has_log_filter, init_console, init_logging, log_fatal, print_error, queue_logs,
-    repeat_on_terminal,
+    flush_log, has_log_filter, init_console, init_logging, print_error, print_run_error, queue_logs,
 };
 use crate::outbound::traces;
 use crate::postgres::wait_for_closed_connections;
@@ -45,8 +44,7 @@ pub fn main() -> ! {
     let ended = logging.and_then(|()| dispatch(cli));
     let code = ended.unwrap_or_else(|failure| {
         if is_run {
-            log_fatal(failure.code(), &format!("error: {failure}"));
-            repeat_on_terminal(failure.code(), &failure.diagnostic());
+            print_run_error(failure.code(), &failure.diagnostic());
         } else {
             print_error(failure.code(), &failure.diagnostic());
         }
@@ -130,7 +128,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 Ok(loaded) => loaded,
                 Err((code, problems)) => {
                     for problem in &problems {
-                        log_fatal(code, &format!("error: {problem}"));
+                        print_run_error(code, &problem.diagnostic().redacted());
                     }
                     return Ok(Class::Config.exit_code());
                 }

@@ -85,11 +85,12 @@ Examples:
   walpost completions zsh > \"${fpath[1]}/_walpost\"
   walpost completions fish > ~/.config/fish/completions/walpost.fish";
 
-/// Publishes outbox rows or change events from Postgres to Kafka.
+/// Publishes outbox rows or change events from Postgres to Kafka, and applies them to Postgres as a sink.
 ///
 /// walpost reads a connector file as Kafka Connect and Debezium read it. By default, it publishes each
 /// row of an outbox table as Debezium's Outbox Event Router would. With change.events=true, it publishes
-/// the inserts, updates and deletes of ordinary tables as Debezium's change events.
+/// the inserts, updates and deletes of ordinary tables as Debezium's change events. A sink connector
+/// consumes topics, and applies each event to a Postgres database exactly once.
 #[derive(Debug, Parser)]
 #[command(version, long_version = long_version(), after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct Cli {

@@ -152,6 +152,13 @@ impl Failure {
         self
     }
 
+    /// Adds cautions or alternatives, which follow the steps.
+    #[must_use]
+    pub(crate) fn caveat(mut self, sentences: impl AsRef<str>) -> Self {
+        *self.message = self.message.caveat(sentences);
+        self
+    }
+
     /// Adds a step of the remedy.
     #[must_use]
     pub(crate) fn step(self, step: Step) -> Self {

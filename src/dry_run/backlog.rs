@@ -395,8 +395,7 @@ impl Scan {
                 Prediction::Poison(poison) | Prediction::Rejected(poison) => {
                     let table = poison.table.as_ref().filter(|_| poison.event_id.is_none());
                     let table = table.map_or(String::new(), |table| format!("table {table}, "));
-                    let reason = Diagnostic::new(table + &poison_reason(&poison))
-                        .steps(poison.remedy.map(|step| *step));
+                    let reason = poison.advise(Diagnostic::new(table + &poison_reason(&poison)));
                     (poison.event_id, Some(reason))
                 }
                 Prediction::Filtered(id) => (id, None),

@@ -19,8 +19,7 @@ mod source_telemetry;
 mod status;
 mod telemetry;
 
-pub(crate) use logs::codes::log_fatal;
-pub(crate) use logs::console::{has_log_filter, init_console, print_error, repeat_on_terminal};
+pub(crate) use logs::console::{has_log_filter, init_console, print_error, print_run_error};
 pub(crate) use logs::format::LogFormat;
 pub(crate) use logs::loggers::{Logger, loggers, set_logger};
 pub(crate) use logs::queue::flush_log;

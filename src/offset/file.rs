@@ -296,7 +296,7 @@ impl FormatError {
         match self {
             FormatError::Damaged(what) => Failure::gap(format!(
                 "offset file {path} is damaged ({what})"))
-            .detail("If you have a backup of the file, restore it instead of taking these steps.")
+            .detail("Restore the file from a backup if you can, and take no further step.")
             .detail(REPLACEMENT_LOSSES)
             .step(Step::command("Move the file away", &["mv", "--", &path.to_string(), &format!("{path}.damaged")]))
             .steps(replacement_steps())

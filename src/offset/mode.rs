@@ -33,7 +33,7 @@ impl Mode {
         };
         let failure = Failure::config(format!("the offset of {connector:?} has another mode"))
             .coded(LogCode::RecordFormatWouldChange)
-            .detail(format!(
+            .caveat(format!(
                 "To switch once the consumers expect {self}, reset the offset instead. \
                  Undelivered changes are then published in the new mode."
             ))

@@ -87,7 +87,8 @@ impl<'a> DatabaseReset<'a> {
         let database = &connector.database.dbname;
         let problem = Failure::config(format!("database {database:?} seems to have been reset: {sign}"))
             .coded(code)
-            .detail("The connector has run before. If this is the wrong database, correct the file instead.")
+            .detail("The connector has run before.")
+            .caveat("If this is the wrong database, correct the file instead.")
             .step(Step::walpost_with_operands(
                 "Run your migrations. Then restore the publication and the privileges, with the administrator's \
                  password in PGPASSWORD",

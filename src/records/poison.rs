@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::common::diagnostic::Step;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 
@@ -56,8 +56,21 @@ impl fmt::Display for Poison {
 
 impl std::error::Error for Poison {}
 
+impl Poison {
+    /// Adds the consequence and the remedy to a `message` about this event.
+    pub(crate) fn advise(&self, mut message: Diagnostic) -> Diagnostic {
+        if self.cause == PoisonCause::NullPayload {
+            message = message.detail(
+                "Consumers would take its record for the deletion of its key. If the row has a payload by now, \
+                 let the event go to the dead-letter queue, discard it there, and resend the row.",
+            );
+        }
+        message.steps(self.remedy.as_deref().cloned())
+    }
+}
+
 impl From<Poison> for Failure {
     fn from(poison: Poison) -> Self {
-        Failure::new(Class::Poison, poison.to_string()).steps(poison.remedy.map(|step| *step))
+        Failure::of(Class::Poison, poison.advise(poison.to_string().into()))
     }
 }

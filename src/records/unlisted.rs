@@ -52,7 +52,7 @@ pub(super) fn unlisted_tables(
         let instruction = "Add the columns that may be published to the list, or publish all";
         return problem.step(Step::setting(instruction, "column.include.list", &columns).manual());
     };
-    problem.step(removal).detail(format!(
+    problem.step(removal).caveat(format!(
         "To publish all columns, set column.include.list={columns} instead."
     ))
 }

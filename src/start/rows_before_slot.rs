@@ -90,10 +90,8 @@ fn gap(connector: &SourceConnector) -> Failure {
         "slot {:?} has no stored offset, so Kafka may lack the rows from before the slot's position",
         connector.slot.name
     ))
-    .detail(
-        "The outbox's topics have had records, so a snapshot could publish duplicates. If the slot's previous \
-         reader has published those rows, set snapshot.existing.slot=stream for one start instead.",
-    )
+    .detail("The outbox's topics have had records, so a snapshot could publish duplicates.")
+    .caveat("If the slot's previous reader has published those rows, set snapshot.existing.slot=stream for one start instead.")
     .step(step)
     .see("docs/offsets-reference.md#a-slot-without-an-offset");
     Failure::of(Class::Gap, message).coded(LogCode::OffsetMissing)

@@ -252,7 +252,7 @@ fn refusal(connector: &SourceConnector, owner: &OtherOffset) -> Failure {
         .coded(LogCode::SlotShared)
         .detail(format!(
             "Two connectors on one slot consume each other's events. If both are needed, give this one its own \
-             slot.name instead of taking the step below, such as slot.name={} and, for other tables, its own \
+             slot.name, such as slot.name={} and, for other tables, its own \
              publication.name.",
             other_slot_name(&connector.slot.name, &connector.name)
         ))

@@ -368,7 +368,8 @@ fn failure_of(poison: Poison) -> Failure {
         steps.push(Step::walpost(instruction, &["dlq", "discard", &id]).manual());
         steps.push(Step::walpost("Then resend the row", &["resend", &id]).manual());
     }
-    Failure::from(poison).steps(steps)
+    steps.extend(poison.remedy.as_deref().cloned());
+    Failure::poison(poison.to_string()).steps(steps)
 }
 
 /// What happened to the row of a letter.

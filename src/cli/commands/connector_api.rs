@@ -252,7 +252,11 @@ impl Answer {
 
     fn failure(&self) -> Failure {
         let status = self.status;
-        let message = format!("{} (HTTP {status})", self.message());
+        let mut message = self.message();
+        // The response may be that of a proxy.
+        if message.is_empty() {
+            message = format!("the request has failed with HTTP {status}");
+        }
         match status {
             StatusCode::UNAUTHORIZED => Failure::config(
                 "authentication failed; put the credentials into the URL, as http://user:password@host:8083",

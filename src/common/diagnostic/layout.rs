@@ -62,8 +62,8 @@ impl Layout {
             text += &self.paragraph(indent + INDENT, remedy);
         }
         text += &self.steps(indent + INDENT, &diagnostic.steps);
-        if let Some(last_resort) = diagnostic.last_resort() {
-            text += &self.paragraph(indent + INDENT, last_resort);
+        if !diagnostic.caveats().is_empty() {
+            text += &self.paragraph(indent + INDENT, diagnostic.caveats());
         }
         if let Some(page) = &diagnostic.page {
             text += &self.paragraph(indent + INDENT, &format!("See {page}"));
@@ -74,23 +74,14 @@ impl Layout {
     /// Each instruction at `indent`, and its text further to the right.
     pub(crate) fn steps(self, indent: usize, steps: &[Step]) -> String {
         let mut text = String::new();
-        // Nothing stands between the settings of one instruction, so that they can be pasted together.
-        let blocks = steps.chunk_by(|step, next| {
-            step.is_kept_setting() && next.is_kept_setting() && next.instruction.is_empty()
-        });
-        for block in blocks {
-            let step = &block[0];
+        for step in steps {
             if !step.instruction.is_empty() {
                 text += &self.paragraph(indent, &format!("{}:", step.instruction));
             }
-            for line in block {
-                text += &" ".repeat(indent + INDENT);
-                text += &printable(&line.text);
-                text.push('\n');
-            }
-            if block.len() > 1 {
-                text += &self.paragraph(indent, "Keep these settings afterwards.");
-            } else if let Some(afterword) = step.afterword() {
+            text += &" ".repeat(indent + INDENT);
+            text += &printable(&step.text);
+            text.push('\n');
+            if let Some(afterword) = step.afterword(steps) {
                 text += &self.paragraph(indent, afterword);
             }
         }

@@ -1,4 +1,4 @@
-//! A message in parts: what happened, further sentences, and the steps to take.
+//! A message in parts, which are always shown in this order: what happened, the steps to take, and their caveats.
 //!
 //! Errors, coded warnings and the findings of `check` share this type. [`Layout`] arranges the parts for a terminal,
 //! and `Display` composes the one line that logs and the JSON members have.
@@ -36,7 +36,7 @@ pub(crate) struct Diagnostic {
     pub(crate) choices: Option<Box<Choices>>,
 }
 
-/// The sentences around the steps of a problem that has a remedy and a last resort.
+/// The sentences around the steps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Choices {
@@ -84,10 +84,14 @@ impl Diagnostic {
         self
     }
 
-    /// Adds sentences that follow the steps, for the case that the remedy is impossible.
+    /// Adds cautions or alternatives in whole sentences, unless the message has them already. They follow the steps.
     #[must_use]
-    pub(crate) fn with_last_resort(mut self, sentences: impl Into<String>) -> Self {
-        self.choices.get_or_insert_default().after_steps = Some(sentences.into());
+    pub(crate) fn caveat(mut self, sentences: impl AsRef<str>) -> Self {
+        let sentences = sentences.as_ref();
+        if !self.caveats().contains(sentences) {
+            let all = join_sentences(&[self.caveats(), sentences]);
+            self.choices.get_or_insert_default().after_steps = Some(all);
+        }
         self
     }
 
@@ -95,8 +99,11 @@ impl Diagnostic {
         self.choices.as_ref()?.before_steps.as_deref()
     }
 
-    pub(crate) fn last_resort(&self) -> Option<&str> {
-        self.choices.as_ref()?.after_steps.as_deref()
+    /// The sentences after the steps, which may be none.
+    pub(crate) fn caveats(&self) -> &str {
+        let choices = self.choices.as_ref();
+        let caveats = choices.and_then(|choices| choices.after_steps.as_deref());
+        caveats.unwrap_or_default()
     }
 
     /// Puts the operation or object in which the problem arose in front of the summary.
@@ -110,12 +117,17 @@ impl Diagnostic {
     /// first, because a step such as a restart only helps once the cause is removed.
     #[must_use]
     pub(crate) fn caused_by(self, cause: Diagnostic) -> Self {
-        let mut merged = cause.within(&self.summary);
+        let mut merged = cause.within(&self.summary).caveat(self.caveats());
+        if let Some(remedy) = self.remedy() {
+            merged = merged.with_remedy(remedy);
+        }
+        merged
+            .details
+            .retain(|detail| !self.details.contains(detail));
         merged.details.extend(self.details);
         merged.steps.retain(|step| !self.steps.contains(step));
         merged.steps.extend(self.steps);
         merged.page = self.page.or(merged.page);
-        merged.choices = self.choices.or(merged.choices);
         merged
     }
 
@@ -179,6 +191,13 @@ impl Diagnostic {
     }
 }
 
+/// Joins the `texts` that are not empty.
+pub(crate) fn join_sentences(texts: &[&str]) -> String {
+    let mut texts = texts.to_vec();
+    texts.retain(|text| !text.is_empty());
+    texts.join(" ")
+}
+
 impl From<String> for Diagnostic {
     fn from(summary: String) -> Self {
         Self::new(summary)
@@ -213,8 +232,8 @@ impl fmt::Display for Diagnostic {
         if !self.steps.is_empty() {
             write!(f, " {}", Step::in_one_line(&self.steps))?;
         }
-        if let Some(last_resort) = self.last_resort() {
-            write!(f, " {last_resort}")?;
+        if !self.caveats().is_empty() {
+            write!(f, " {}", self.caveats())?;
         }
         if let Some(page) = &self.page {
             write!(f, " See {page}")?;

@@ -191,45 +191,38 @@ impl Step {
         }
     }
 
-    pub(super) fn is_kept_setting(&self) -> bool {
-        self.setting.as_ref().is_some_and(|setting| setting.keep)
+    fn keeps_setting(&self) -> Option<bool> {
+        self.setting.as_ref().map(|setting| setting.keep)
     }
 
-    fn continues_settings_of(&self, previous: &Self) -> bool {
-        self.instruction.is_empty() && self.is_kept_setting() && previous.is_kept_setting()
-    }
-
-    /// The sentence that follows a setting.
-    pub(crate) fn afterword(&self) -> Option<&'static str> {
-        let setting = self.setting.as_ref()?;
-        Some(if setting.keep {
-            "Keep this setting afterwards."
-        } else {
-            "Change this setting back afterwards."
+    /// The sentence that follows this setting, which is an element of `steps`. Successive settings that are all kept,
+    /// or all changed back, share one sentence after the last of them.
+    pub(crate) fn afterword(&self, steps: &[Step]) -> Option<&'static str> {
+        let keep = self.keeps_setting()?;
+        let position = steps.iter().position(|step| std::ptr::eq(step, self))?;
+        let previous = steps[..position].iter().rev().find_map(Self::keeps_setting);
+        let next = steps[position + 1..].iter().find_map(Self::keeps_setting);
+        if next == Some(keep) {
+            return None;
+        }
+        Some(match (keep, previous == Some(keep)) {
+            (true, false) => "Keep this setting afterwards.",
+            (true, true) => "Keep the new settings afterwards.",
+            (false, false) => "Change this setting back afterwards.",
+            (false, true) => "Change these settings back afterwards.",
         })
     }
 
     /// The `steps` as sentences in one line, with each text between backticks.
     pub(crate) fn in_one_line(steps: &[Step]) -> String {
         let mut sentences = Vec::new();
-        for (position, step) in steps.iter().enumerate() {
+        for step in steps {
             let instruction = match step.instruction.as_str() {
                 "" => "Then",
                 instruction => instruction,
             };
             sentences.push(format!("{instruction}: `{}`.", step.text));
-            // The kept settings of one instruction share a sentence.
-            if steps
-                .get(position + 1)
-                .is_some_and(|next| next.continues_settings_of(step))
-            {
-                continue;
-            }
-            if position > 0 && step.continues_settings_of(&steps[position - 1]) {
-                sentences.push("Keep these settings afterwards.".to_owned());
-            } else {
-                sentences.extend(step.afterword().map(str::to_owned));
-            }
+            sentences.extend(step.afterword(steps).map(str::to_owned));
         }
         sentences.join(" ")
     }

@@ -81,9 +81,29 @@ fn the_settings_of_one_instruction_form_a_block() {
         Step::setting("", "b", "2"),
         Step::temporary_setting("", "c", "3"),
     ];
-    let expected = "Set:\n  a=1\n  b=2\nKeep these settings afterwards.\n  c=3\n\
+    let expected = "Set:\n  a=1\n  b=2\nKeep the new settings afterwards.\n  c=3\n\
         Change this setting back afterwards.\n";
     assert_eq!(Layout::PIPE.steps(0, &steps), expected);
+}
+
+#[test]
+fn every_form_has_the_steps_before_their_caveats_and_each_sentence_once() {
+    let cause = Diagnostic::new("undecided")
+        .caveat("It may take long.")
+        .detail("A fact.")
+        .step(Step::setting("Hide it", "a", "1"));
+    let message = Diagnostic::new("start")
+        .detail("A fact.")
+        .caveat("Or give up.")
+        .step(Step::setting("Or publish it", "b", "2"))
+        .caused_by(cause)
+        .caveat("It may take long.");
+    let line = "start: undecided. A fact. Hide it: `a=1`. Or publish it: `b=2`. Keep the new settings afterwards. \
+        It may take long. Or give up.";
+    assert_eq!(message.to_string(), line);
+    let lines = "start: undecided\n  A fact.\n  Hide it:\n    a=1\n  Or publish it:\n    b=2\n  \
+        Keep the new settings afterwards.\n  It may take long. Or give up.\n";
+    assert_eq!(Layout::PIPE.diagnostic("", &message), lines);
 }
 
 #[test]

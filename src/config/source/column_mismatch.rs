@@ -133,9 +133,8 @@ impl ColumnRules {
         hideable: &[&str],
     ) -> Diagnostic {
         let accept = self.mismatch.accept_advice(paths.iter().copied());
-        let to_publish = format!("To publish the values, {accept} instead.");
         if hideable.is_empty() {
-            return problem.detail(to_publish);
+            return problem.detail(format!("To publish the values, {accept}."));
         }
         if self.filter.include.is_empty() {
             let value = ColumnMismatch::extended(&self.filter.exclude, hideable.iter().copied());
@@ -145,7 +144,7 @@ impl ColumnRules {
             problem =
                 problem.detail("To keep the values hidden, leave them out of column.include.list.");
         }
-        problem.detail(to_publish)
+        problem.caveat(format!("To publish the values, {accept} instead."))
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn explain_for_source(source: &SourceConnector, failure: &Failure) ->
     }
     // A failure has a topic if the broker has rejected the record, and others of its row may be published.
     if source.errors.tolerate || failure.topic().is_some() {
-        return message.with_last_resort(
+        return message.caveat(
             "With change events, errors.tolerance=all skips a row only if walpost finds the fault before \
              sending it: a failed conversion, or a violation of the topic's settings.",
         );
@@ -44,7 +44,7 @@ pub(crate) fn explain_for_source(source: &SourceConnector, failure: &Failure) ->
         let instruction = "If the cause cannot be fixed, skip every row that cannot be published";
         return message.step(Step::setting(instruction, TOLERANCE, "all").manual());
     }
-    message.with_last_resort(
+    message.caveat(
         "If the cause cannot be fixed, set errors.tolerance=all to skip every row that cannot be published.",
     )
 }
@@ -59,7 +59,7 @@ fn with_remedy(message: Diagnostic, in_words: &str) -> Diagnostic {
     if message.steps.is_empty() {
         message.with_remedy(in_words)
     } else {
-        message.detail(TRIED_AGAIN)
+        message.caveat(TRIED_AGAIN)
     }
 }
 
@@ -70,7 +70,7 @@ fn with_dead_letter_queue(message: Diagnostic, errors: &ErrorPolicy, name: &str)
     // All steps are taken, so beside the cause's own steps the settings remain a sentence.
     if !message.steps.is_empty() {
         return message
-            .with_last_resort(
+            .caveat(
                 "If the cause cannot be fixed, set errors.tolerance=all to skip the event, and \
                  errors.deadletterqueue.topic.name to keep it in a dead-letter queue.",
             )

@@ -270,7 +270,7 @@ impl Router {
         let mut instruction =
             "Only if every NULL or blank payload is meant to delete its key, set".to_owned();
         if !self.is_declared {
-            instruction += " transforms=outbox, transforms.outbox.type=io.debezium.transforms.outbox.EventRouter and";
+            instruction += " transforms=outbox and transforms.outbox.type=io.debezium.transforms.outbox.EventRouter, and add";
         }
         Step::setting(instruction, &self.tombstone_property, "true").manual()
     }

@@ -16,7 +16,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::codes::{LibraryCodes, log_format};
+use super::codes::{LibraryCodes, log_fatal, log_format};
 use super::format::LogFormat;
 use super::queue::{LogWriter, write_log};
 use super::subscriber::{EscapedFields, FILTER_VARIABLE, may_be_shown};
@@ -122,18 +122,22 @@ pub(super) fn uses_colour() -> bool {
     io::stderr().is_terminal() && !is_turned_off && !is_dumb
 }
 
-/// Prints the error that ends a command. Only its label has a colour, and only an error in parts shows its code.
+/// Prints the error that ends a command. Only its label has a colour.
 pub(crate) fn print_error(code: LogCode, diagnostic: &Diagnostic) {
-    let label = if diagnostic.has_parts() {
-        format!("error[{}]", code.name())
-    } else {
-        "error".to_owned()
-    };
+    let label = format!("error[{}]", code.name());
     let mut text = Layout::stderr().diagnostic(&format!("{label}: "), diagnostic);
     if uses_colour() {
         text = text.replacen(&label, &format!("\x1b[1;31m{label}\x1b[0m"), 1);
     }
     write_log(text.as_bytes());
+}
+
+/// Reports the error that ends `run`, as any command does. Only a log in JSON gets a record instead.
+pub(crate) fn print_run_error(code: LogCode, diagnostic: &Diagnostic) {
+    match log_format() {
+        LogFormat::Text => print_error(code, diagnostic),
+        LogFormat::Json => log_fatal(code, &format!("error: {diagnostic}")),
+    }
 }
 
 /// Lays out a logged error again for a person who watches the log on a terminal. Its log record has one line, from

@@ -111,78 +111,92 @@ pub(crate) struct Concern {
 
 impl Concern {
     pub(super) fn problem(&self) -> Problem {
-        let (title, remedy) = match self.kind {
+        let (title, remedy, caveat) = match self.kind {
             ConcernKind::UnmatchedEntry => (
                 "A rule hides nothing, because it matches no name",
                 "Correct the entry, or repeat it in column.rule.absent.list, and restart the connector.",
+                "",
             ),
             ConcernKind::ExposedColumn => (
                 "A hidden column's values are being published",
-                "Apply the remedy that the warning names. Records that were published keep the values.",
+                "Correct the rule so that it hides the column, and restart walpost.",
+                "Records that were published keep the values.",
             ),
             ConcernKind::GuardedColumn | ConcernKind::GuardedTable => (
                 "A rule does not hide its column, so the table's next change stops the connector",
-                "Change the connector file as the warning says, and restart walpost.",
+                "Correct the rule in the connector file, and restart walpost.",
+                "",
             ),
             ConcernKind::Undecided => (
                 "Values are left out until you decide on them",
                 "Hide them, or name them in column.rule.mismatch.accept.list, and restart walpost.",
+                "",
             ),
             ConcernKind::WithheldTable => (
                 "A table is not published, because hidden values would be exposed",
-                "Hide the values again, or leave the table out. To publish them, add the table to the \
-                 publication, and request a snapshot with its exact name.",
+                "Hide the values again, or leave the table out.",
+                "To publish the values, add the table to the publication, and request a snapshot with its exact name.",
             ),
             ConcernKind::WithheldSnapshot => (
                 "Hidden values are being published, and their table gets no snapshot",
-                "Hide the values again, or leave the table out. To publish all rows, request a snapshot with its exact name.",
+                "Hide the values again, or leave the table out.",
+                "To publish all rows, request a snapshot with its exact name.",
             ),
             ConcernKind::LargeOffset => (
                 "The connector is close to its limit on tables",
                 "Raise the limit and restart the connector, or divide the tables among connectors.",
+                "",
             ),
             ConcernKind::UnsentPartition => (
                 "Changes of an attached partition may be missing",
+                "",
                 "Rows that are deleted before the connector is restarted stay in Kafka.",
             ),
             ConcernKind::RejectedWrites => (
                 "Postgres rejects the updates and deletes of a published table",
-                "Give the table a replica identity, as the warning describes. This then clears within 10 s.",
+                "Give the table a replica identity.",
+                "This then clears within 10 s.",
             ),
             ConcernKind::BlockedSession => (
                 "Another database session is blocked",
                 "Cancel that session's statement and repeat it after the read, or stop the connector meanwhile.",
+                "",
             ),
             ConcernKind::AwaitedTable => (
                 "Waiting for a table",
-                "Run the application's migrations, or fix the reported problem. The connector then starts by \
-                 itself.",
+                "Run the application's migrations, or fix the reported problem.",
+                "The connector starts by itself once it can publish a table.",
             ),
             ConcernKind::DeletedBeforePublication => (
                 "Events may be missing",
                 "If the application has deleted events before their table was published, write them again.",
+                "",
             ),
             ConcernKind::LostOffset => (
                 "The connector's offset was lost",
                 "If Kafka has lost records too, start once with snapshot.mode=always to publish the remaining \
                  rows again.",
+                "",
             ),
             ConcernKind::UnintendedTombstone => (
                 "An event was published as a tombstone",
                 "Correct the template or the application, and publish such events again.",
+                "",
             ),
             ConcernKind::VanishedValue => (
                 "The last record of a removed row may lack a large value",
-                "No snapshot can restore the value. If consumers need it, take it from an earlier record of \
-                 that key, or from a backup.",
+                "If consumers need the value, take it from an earlier record of that key, or from a backup.",
+                "No snapshot can restore the value.",
             ),
             ConcernKind::UnknownTable => (
                 "Changes of an unknown table were skipped",
-                "If it was a partition, its changes are missing.",
+                "Find out whether it was a partition of a selected table.",
+                "If it was, its changes are missing.",
             ),
         };
         let problem = Problem::new(title, remedy, self.kind.code())
             .of_kind(ProblemKind::Concern(self.kind))
+            .with_caveat(caveat)
             .caused_by(Some(&self.cause));
         let dismiss = ["verify", "--dismiss"];
         match self.kind {
@@ -203,7 +217,7 @@ impl Concern {
                 &["restart"],
             )),
             ConcernKind::UnintendedTombstone => problem.step(
-                Step::walpost("A restart of the connector clears this", &["restart"]).manual(),
+                Step::walpost("Then clear this by restarting the connector", &["restart"]).manual(),
             ),
             _ => problem,
         }
@@ -247,7 +261,7 @@ impl Concerns {
         for (concern, parts) in &self.0 {
             let kind = ProblemKind::Concern(concern.kind);
             if listed.iter().filter(|problem| problem.kind == kind).count() < LISTED {
-                listed.push(concern.problem().caused_by(Some(parts.clone().redacted())));
+                listed.push(concern.problem().relaying(parts.clone().redacted()));
             }
         }
         listed

@@ -4,14 +4,14 @@ use crate::common::error::Class;
 use crate::common::log::LogCode;
 use crate::observability::reports::Direction;
 
-pub(super) const KAFKA_REMEDY: &str = "events stay in postgres, and delivery resumes automatically; \
-    check the brokers in bootstrap.servers and the network";
+pub(super) const KAFKA_REMEDY: &str = "check the brokers in bootstrap.servers and the network; \
+    events stay in postgres, and delivery resumes automatically";
 pub(super) const POSTGRES_REMEDY: &str =
-    "resumes automatically; check the database server and the network";
+    "check the database server and the network; delivery resumes automatically";
 pub(super) const OFFSETS_REMEDY: &str =
-    "resumes once the offset can be stored; until then a restart causes duplicates";
+    "check the offset store; until the offset is stored, a restart causes duplicates";
 pub(super) const ATTEMPT_REMEDY: &str =
-    "nothing is lost: the connector retries until the reported problem is fixed";
+    "fix the reported problem; nothing is lost, and the connector keeps retrying";
 const DROPPED_SLOT_REMEDY: &str = "fix the reported problem, and delete no outbox rows until the \
     connector has recovered their events";
 const SOURCE_TOPIC_REMEDY: &str = "create the topic, and delivery resumes automatically; or set \
@@ -75,13 +75,10 @@ pub(super) fn after_failure(code: LogCode, class: Option<Class>) -> String {
     const RESTART: &str = "then restart the connector";
     let action = corrective_action(code).unwrap_or("fix the reported problem");
     match class {
-        Some(Class::Config) | None => format!("{action}, {RESTART}"),
-        Some(Class::Retriable) => format!("retries are exhausted: {action}, {RESTART}"),
-        Some(Class::Poison) => format!(
-            "a poison event blocks the connector: apply the remedy in the message, {RESTART}"
-        ),
+        Some(Class::Config | Class::Retriable) | None => format!("{action}, {RESTART}"),
+        Some(Class::Poison) => format!("fix what rejects the poison event, {RESTART}"),
         Some(Class::Gap) => {
-            format!("events may be missing: take the step that the message names, {RESTART}")
+            format!("recover the events that may be missing, {RESTART}")
         }
         Some(Class::Internal) => format!("report the message with the log around it, {RESTART}"),
     }

@@ -2,13 +2,14 @@
 
 use tracing::info;
 
+use super::remedies::strategy;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
-use crate::config::table_expression;
+use crate::config::{MigrationStrategy, SourceConnector, table_expression};
 use crate::observability::{CHANGED_COLUMN_LIST, MarkCause, MarkKind};
 use crate::source::tables::{Finding, Findings};
 
-pub(super) fn log_findings(findings: &Findings) {
+pub(super) fn log_findings(findings: &Findings, connector: &SourceConnector) {
     for table in &findings.detached {
         info!("{table} is a detached partition, and is no longer published");
     }
@@ -17,7 +18,7 @@ pub(super) fn log_findings(findings: &Findings) {
             if finding.cause == MarkCause::Returned && findings.with_column_list.contains(table) {
                 log_changed_column_list(table);
             } else {
-                log_finding(table, finding);
+                log_finding(table, finding, connector);
             }
         }
     }
@@ -38,7 +39,7 @@ fn log_changed_column_list(table: &str) {
     );
 }
 
-pub(super) fn log_finding(table: &str, finding: &Finding) {
+pub(super) fn log_finding(table: &str, finding: &Finding, connector: &SourceConnector) {
     if finding.cause == MarkCause::RowsUnsent {
         let warning = Diagnostic::new(format!(
             "a setting has changed the topic of {table}, so that topic may lack the existing rows"
@@ -69,7 +70,7 @@ pub(super) fn log_finding(table: &str, finding: &Finding) {
             LogCode::RowsChangedWithoutEvents,
             Diagnostic::new(what).detail(
                 "Postgres sends no change for that, so the records of existing rows are stale until a \
-                 snapshot or a repair. The status says whether walpost takes that snapshot itself.",
+                 snapshot or a repair.",
             ),
             "Publish the current values",
         ),
@@ -84,6 +85,15 @@ pub(super) fn log_finding(table: &str, finding: &Finding) {
             "Compare the topic with the table, and repair it",
         ),
     };
-    let warning = warning.step(Step::walpost(instruction, &["verify", "--repair"]));
+    let may_follow = strategy(connector) == MigrationStrategy::Snapshot
+        && finding.cause.kind() == MarkKind::StaleValues;
+    let warning = warning.step(if may_follow {
+        Step::walpost(
+            "See whether walpost takes that snapshot itself",
+            &["status"],
+        )
+    } else {
+        Step::walpost(instruction, &["verify", "--repair"])
+    });
     warn!(code, message = warning.as_field());
 }

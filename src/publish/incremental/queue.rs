@@ -200,7 +200,7 @@ impl Queue {
             requested,
             self.start,
         );
-        log_findings(&comparison.findings);
+        log_findings(&comparison.findings, connector);
         self.withheld = comparison.losses.iter().map(|loss| loss.sender).collect();
         let guarded = comparison.losses.iter().filter(|it| it.awaits_decision());
         self.guarded = guarded.map(|loss| loss.sender).collect();

@@ -287,7 +287,7 @@ impl IncrementalSnapshots {
             let tables = self.catalog.tables();
             if let Some(table) = tables.iter().find(|it| it.origin.oid == oid) {
                 for finding in known.judge_layouts_of(connector, table) {
-                    log_finding(&table.selected_as, &finding);
+                    log_finding(&table.selected_as, &finding, connector);
                 }
             }
             known.begin_snapshot(oid);
@@ -371,7 +371,7 @@ fn has_unlisted_column(plan: &Plan, listed: &[CapturedTable]) -> bool {
             .any(|(number, _)| *number > definition.last_number)
 }
 
-fn strategy(connector: &SourceConnector) -> MigrationStrategy {
+pub(super) fn strategy(connector: &SourceConnector) -> MigrationStrategy {
     let options = connector.change_events.as_ref();
     options.map_or(MigrationStrategy::Log, |it| it.migration_strategy)
 }

@@ -55,7 +55,7 @@ pub(in crate::publish) async fn adopt_tables(
         if start == StreamStart::Snapshot {
             comparison.findings.omit_unsent_rows();
         }
-        log_findings(&comparison.findings);
+        log_findings(&comparison.findings, connector);
         // An initial snapshot is repeated or continued until it is complete, or else raises a possible loss.
         for table in &tables.tables {
             if start == StreamStart::Snapshot

@@ -52,6 +52,7 @@ pub(super) async fn with_working_steps(
         "A recovery would be rejected now: {}.",
         rejection.summary
     ));
+    message = message.caveat(rejection.caveats());
     message.details.extend(rejection.details);
     let steps = rejection
         .steps

@@ -214,6 +214,7 @@ pub(crate) fn combine_failures(mut failures: Vec<Failure>) -> Failure {
 
 /// Appends the parts of `problem`. All steps follow all details, so its `number` connects the two.
 fn append_problem(combined: &mut Diagnostic, number: usize, problem: Diagnostic) {
+    *combined = std::mem::take(combined).caveat(problem.caveats());
     let summary = problem.summary.trim_end_matches('.');
     combined
         .details

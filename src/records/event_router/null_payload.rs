@@ -23,21 +23,15 @@ impl NullPayload {
         if self == Self::Unchecked || !options.doubts_null_payloads() {
             return Ok(());
         }
-        let cause = if options.has_member_as_payload() {
+        let reason = if options.has_member_as_payload() {
             "the member that the payload is computed from is absent or null"
         } else if self == Self::UpdatesSkipped {
-            "the payload is NULL, but an update in the same transaction may have set it, because \
-             skipped.operations has u"
+            "the payload is NULL, and skipped.operations has u, so walpost cannot see whether an update has set it"
         } else if self == Self::MayBeUpdated {
-            "the payload is NULL, but an update in the same transaction may have set it, because the \
-             publication has no updates, or may have had none when this event was written"
+            "the payload is NULL, and the publication may have left out an update that has set it"
         } else {
             return Ok(());
         };
-        let reason = format!(
-            "{cause}; a tombstone would delete the event's key downstream; if the row has a payload by now, \
-             discard the event from the dead-letter queue and resend the row"
-        );
         Err(RowProblem {
             cause: PoisonCause::NullPayload,
             remedy: Some(Box::new(options.tombstone_step())),

@@ -18,7 +18,7 @@ use crate::common::log::LogCode;
 use crate::common::text::counted;
 use crate::config::{SinkConnector, Topics, Versions};
 use crate::postgres::{Transactional, literal, number};
-use crate::sink::consume::event::Event;
+use crate::sink::consume::event::{Event, event_label};
 use crate::sink::position::store::OffsetChanges;
 
 /// The rows `w` of the sink's waiting events, each with the row `a` of its key. An older `inbox_repair` leaves
@@ -146,7 +146,7 @@ fn stop_at(rejection: Rejection, due: &[Event<'static>]) -> Failure {
     }
     let in_batch = rejection.index.and_then(|index| due.get(index));
     let event = match rejection.waited.as_deref().or(in_batch) {
-        Some(event) => format!("event {:?}", event.id),
+        Some(event) => event_label(&event.id, event.get("type")),
         None => "an event".to_owned(),
     };
     Failure::config(format!("apply {event}, which has waited for an earlier version"))

@@ -20,7 +20,7 @@ use crate::config::{SinkConnector, poison_advice};
 use crate::kafka::{Offsets, scan_ranges};
 use crate::postgres::sqlstate;
 use crate::sink::apply::read_model::{COLLISION, ReadModel};
-use crate::sink::consume::event::{Decoder, Event};
+use crate::sink::consume::event::{Decoder, Event, event_label};
 use crate::sink::consume::group::settings;
 use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::consume::resent;
@@ -92,7 +92,7 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
             }
             Err(undecodable) => {
                 let reason = Diagnostic::new(undecodable.to_string());
-                outcome = Err(poison(record, &undecodable.id, reason));
+                outcome = Err(poison(record, &event_label(&undecodable.id, None), reason));
                 break;
             }
         }
@@ -108,16 +108,16 @@ async fn try_start(sink: &SinkConnector, cancel: &CancellationToken) -> Result<b
         }
         Ok(Some((index, failure))) => Err(poison(
             &backlog.records[index].0,
-            &events[index].id,
+            &event_label(&events[index].id, events[index].get("type")),
             failure.diagnostic(),
         )),
         Err(failure) => outcome.and(Err(failure)),
     }
 }
 
-fn poison(record: &OwnedMessage, id: &str, reason: Diagnostic) -> Failure {
+fn poison(record: &OwnedMessage, label: &str, reason: Diagnostic) -> Failure {
     let event = format!(
-        "event {id:?}, topic {:?}, partition {}, offset {}",
+        "{label}, topic {:?}, partition {}, offset {}",
         record.topic(),
         record.partition(),
         record.offset()

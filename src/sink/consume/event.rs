@@ -71,6 +71,14 @@ pub(in crate::sink) struct Event<'r> {
     pub(in crate::sink) topic: Cow<'r, str>,
 }
 
+/// Names an event in a message.
+pub(in crate::sink) fn event_label(id: &str, event_type: Option<&str>) -> String {
+    match event_type {
+        Some(event_type) => format!("event {id:?} of type {event_type:?}"),
+        None => format!("event {id:?}"),
+    }
+}
+
 /// Why a part of a record cannot be decoded. Never contains the value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -288,6 +288,7 @@ impl Replay<'_> {
                 content: LetterContent::WaitingEvent(&waited),
                 origin: stored.origin(),
                 id: &waited.id,
+                event_type: waited.get("type"),
                 cause: Cause::Poison,
                 reason: &rejection.failure.to_string(),
                 aggregate: self.ordered(letter),

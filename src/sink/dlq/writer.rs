@@ -13,7 +13,7 @@ use crate::common::record::wall_clock_ms;
 use crate::config::{DeadLetters, EventHeaders, SinkConnector};
 use crate::deadletter::{Audit, Cause, LetterId, Log};
 use crate::kafka::{LoggingContext, PolledProducer, RECORD_BYTES, Role, Settings, failed_with};
-use crate::sink::consume::event::{DECODED, Event, ONLY_KEY};
+use crate::sink::consume::event::{DECODED, Event, ONLY_KEY, event_label};
 
 /// A producer for a sink's dead-letter topic and its audit topic.
 pub(in crate::sink) struct DlqWriter {
@@ -30,6 +30,7 @@ pub(in crate::sink) struct RejectedEvent<'r> {
     pub(in crate::sink) origin: Origin<'r>,
     /// The event id.
     pub(in crate::sink) id: &'r str,
+    pub(in crate::sink) event_type: Option<&'r str>,
     pub(in crate::sink) cause: Cause,
     /// Why it was rejected. Contains no data from the event.
     pub(in crate::sink) reason: &'r str,
@@ -52,8 +53,11 @@ impl fmt::Display for RejectedEvent<'_> {
         let origin = &self.origin;
         write!(
             f,
-            "event {:?}, topic {:?}, partition {}, offset {}",
-            self.id, origin.topic, origin.partition, origin.offset
+            "{}, topic {:?}, partition {}, offset {}",
+            event_label(self.id, self.event_type),
+            origin.topic,
+            origin.partition,
+            origin.offset
         )
     }
 }

@@ -89,7 +89,7 @@ fn rejection(
             move_rows(sink, from, to),
         );
         return failure
-            .detail(
+            .caveat(
                 "To rebuild the read model instead, first run walpost offsets reset --dry-run. Only if that \
                  gives no warning, empty its tables and run walpost offsets reset.",
             )

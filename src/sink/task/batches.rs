@@ -270,6 +270,7 @@ impl Task {
             let released = RejectedEvent {
                 content: LetterContent::WaitingEvent(&waited),
                 id: &waited.id,
+                event_type: waited.get("type"),
                 ..rejected
             };
             removed.blocks.extend(self.reject(&failure, released)?);
@@ -415,6 +416,7 @@ impl Task {
                 content: LetterContent::WaitingEvent(rejected),
                 origin,
                 id: &rejected.id,
+                event_type: rejected.get("type"),
                 cause: Cause::Poison,
                 reason: &rejection.failure.to_string(),
                 aggregate: key.map(|key| Aggregate::of(key.as_bytes())),

@@ -148,6 +148,11 @@ impl Task {
                 .event
                 .as_ref()
                 .map_or_else(|it| &*it.id, |it| &*it.id),
+            event_type: record
+                .event
+                .as_ref()
+                .ok()
+                .and_then(|event| event.get("type")),
             cause,
             reason,
             aggregate: self.aggregate_of(record),

@@ -120,7 +120,7 @@ pub(super) fn describe(
             let instruction = "Or, only if you mean a former or a future name, set this instead";
             problem.step(Step::setting(instruction, ColumnMismatch::ABSENT_LIST, &list).manual())
         } else {
-            problem.detail(format!(
+            problem.caveat(format!(
                 "If you mean a former or a future name, set {}={list} instead.",
                 ColumnMismatch::ABSENT_LIST
             ))

@@ -77,6 +77,7 @@ pub(super) fn lock_wait(session: &Session, slot_exists: bool) -> LockWait {
 /// One message with the parts of all `problems`, or `None` if there is none.
 pub(crate) fn merge_problems(problems: Vec<Diagnostic>) -> Option<Diagnostic> {
     problems.into_iter().reduce(|mut merged, next| {
+        merged = merged.caveat(next.caveats());
         merged.summary = format!("{}; {}", merged.summary, next.summary);
         for detail in next.details {
             if !merged.details.contains(&detail) {

@@ -36,8 +36,8 @@ pub(in crate::source) fn missing_row_filter(
         "the file is for only some rows of {}, which needs a row filter, but publication \"{name}\" {state}",
         table.label()
     ))
-    .detail(
-        "The filter below is that of init --where, from snapshot.select.statement.overrides. To publish every row \
+    .caveat(
+        "This filter is that of init --where, from snapshot.select.statement.overrides. To publish every row \
          instead, remove it from that statement and from mark.unsent.condition.",
     )
     .see(GUIDE);

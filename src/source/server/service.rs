@@ -191,7 +191,7 @@ impl Service {
                     settings.iter().map(|(name, value)| format!("ALTER SYSTEM SET {name} = {value}")),
                 );
                 problem
-                    .detail(
+                    .caveat(
                         "After the change, restart the server. A managed service has its own setting instead, \
                          such as rds.logical_replication.",
                     )

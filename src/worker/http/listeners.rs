@@ -251,13 +251,14 @@ fn bind_failure(listener: &Listener, error: io::Error) -> Failure {
     let Listener { host, port, tls } = listener;
     let scheme = scheme(*tls);
     let remedy = match error.kind() {
-        ErrorKind::AddrInUse => "address already in use; choose another port, or 0 for a free one",
-        ErrorKind::PermissionDenied => "permission denied; choose a port above 1023",
-        _ => "use an address of this machine",
+        ErrorKind::AddrInUse => "Choose another port, or 0 for a free one.",
+        ErrorKind::PermissionDenied => "Choose a port above 1023.",
+        _ => "Use an address of this machine.",
     };
     Failure::config(format!(
-        "listen on {scheme}://{host}:{port} (property listeners): {remedy}"
+        "listen on {scheme}://{host}:{port} (property listeners)"
     ))
+    .detail(remedy)
     .coded(LogCode::ListenerFailed)
     .caused_by(error)
 }

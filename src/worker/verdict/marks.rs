@@ -7,6 +7,7 @@ use crate::common::log::LogCode;
 use crate::config::table_expression;
 use crate::observability::{
     ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkedTable, Problem, RepairObstacle,
+    Severity,
 };
 
 /// The maximum number of differing tables that a status message names. Further tables are only
@@ -28,6 +29,7 @@ const HIDE_AGAIN: &str = "Hide the values again, because a repair would publish 
 pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
     let (unknown, marked): (Vec<_>, Vec<_>) = marked
         .iter()
+        .filter(|table| !is_corrected_automatically(table))
         .partition(|table| table.causes == [MarkCause::Unknown]);
     let mut notes = Vec::new();
     for obstacle in [
@@ -37,16 +39,18 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
     ] {
         let tables = Vec::from_iter(marked.iter().copied().filter(|it| it.no_repair == obstacle));
         let remedy = match obstacle {
-            Some(RepairObstacle::LostRule) => HIDE_AGAIN.to_owned(),
-            Some(RepairObstacle::NoKey) => ADD_KEY.to_owned(),
-            None => repair_advice(&tables),
+            Some(RepairObstacle::LostRule) => HIDE_AGAIN,
+            Some(RepairObstacle::NoKey) => ADD_KEY,
+            None => "",
         };
-        let Some(note) = note(&tables, &remedy) else {
+        let Some(note) = note(&tables, remedy) else {
             continue;
         };
         notes.push(match obstacle {
             Some(_) => note,
-            None => note.step(repair_step(&tables)),
+            None => note
+                .step(repair_step(&tables))
+                .with_caveat(&repair_caveat(&tables)),
         });
     }
     if let Some(note) = note(
@@ -57,6 +61,22 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
         notes.push(note.step(Step::walpost(instruction, &["verify", "--dismiss"]).manual()));
     }
     notes
+}
+
+/// Whether a migration has only outdated some values, and the snapshot that replaces them is due or running. A
+/// snapshot that fails or waits is a problem of its own.
+fn is_corrected_automatically(table: &MarkedTable) -> bool {
+    table.awaits_snapshot && table.no_repair.is_none() && !table.may_lack_records()
+}
+
+/// Returns the note on the tables whose topics the connector corrects by itself. They are no problem.
+pub(super) fn automatic_note(marked: &[MarkedTable]) -> Option<Problem> {
+    let tables: Vec<_> = marked
+        .iter()
+        .filter(|table| is_corrected_automatically(table))
+        .collect();
+    let remedy = "Do nothing. Consumers have the old values until the snapshot completes.";
+    Some(note(&tables, remedy)?.at(Severity::Well))
 }
 
 fn note(marked: &[&MarkedTable], remedy: &str) -> Option<Problem> {
@@ -87,10 +107,10 @@ fn note(marked: &[&MarkedTable], remedy: &str) -> Option<Problem> {
     Some(note.caused_by(Some(causes.join("; "))))
 }
 
-/// Returns what to know before the repair of the `marked` tables.
-fn repair_advice(marked: &[&MarkedTable]) -> String {
-    let mut advice = "The repair publishes new columns, so hide any secret one first. It also deletes from Kafka \
-                      the rows that a table no longer has; to keep them, use --dismiss instead of --repair."
+/// Returns what to know about the repair of the `marked` tables.
+fn repair_caveat(marked: &[&MarkedTable]) -> String {
+    let mut advice = "The repair publishes new columns. It also deletes from Kafka the rows that a table no longer \
+                      has; to keep them, use --dismiss instead of --repair."
         .to_owned();
     if marked.iter().any(|table| table.has(MarkKind::OldKeys)) {
         advice += " After a change of the key, the topic has each row under two keys until you take the steps \
@@ -108,9 +128,9 @@ fn repair_step(marked: &[&MarkedTable]) -> Step {
         words.extend(expressions.iter().flat_map(|it| ["--table", it.as_str()]));
     }
     let instruction = if marked.iter().any(|it| it.awaits_snapshot) {
-        "Wait for the automatic snapshots. If this stays, run the repair, and follow its output"
+        "Wait for the automatic snapshots. If this stays, hide any new column that is secret, run the repair, and follow its output"
     } else {
-        "Run the repair, and follow its output"
+        "Hide any new column that is secret. Then run the repair, and follow its output"
     };
     Step::walpost(instruction, &words)
 }

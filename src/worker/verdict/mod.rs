@@ -178,8 +178,12 @@ impl ConnectorVerdict {
             notes: seen
                 .figures
                 .iter()
-                .filter_map(|figures| {
-                    partitions::note(&figures.change_events.marks.unused_partitions)
+                .flat_map(|figures| {
+                    let status = &figures.change_events.marks;
+                    let unused = partitions::note(&status.unused_partitions);
+                    marks::automatic_note(&status.marked_tables)
+                        .into_iter()
+                        .chain(unused)
                 })
                 .map(|note| ProblemNote::from(note).with_restart(seen, false))
                 .collect(),
@@ -373,7 +377,7 @@ fn standbys(seen: &[ObservedConnector]) -> Vec<&str> {
 fn outage_summary(code: LogCode) -> String {
     let action = corrective_action(code).unwrap_or("fix the reported problem");
     format!(
-        "Events stay in Postgres, and delivery resumes automatically. {}",
+        "{} Events stay in Postgres, and delivery resumes automatically.",
         sentence(action)
     )
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::words::{lasting, sentence};
 use super::{FILE_ADVICE, ObservedConnector};
-use crate::common::diagnostic::{Diagnostic, Step, StepKind};
+use crate::common::diagnostic::{Diagnostic, Step, StepKind, join_sentences};
 use crate::common::log::LogCode;
 use crate::observability::{ConnectorStatus, Direction, Problem, Severity};
 
@@ -76,7 +76,7 @@ impl ProblemNote {
         &self.prose.advice
     }
 
-    /// The sentence after the steps.
+    /// The sentences after the steps: the restart of the process, cautions and alternatives.
     pub(crate) fn closing(&self) -> Option<&str> {
         self.prose.closing.as_deref()
     }
@@ -106,6 +106,7 @@ impl ProblemNote {
     /// nothing. `has_failed` says whether this problem has stopped the connector.
     pub(super) fn with_restart(mut self, seen: &ObservedConnector, has_failed: bool) -> Self {
         let prose = &mut self.prose;
+        let caveats = prose.closing.take().unwrap_or_default();
         let has_setting = self.steps.iter().any(|step| step.kind == StepKind::Setting);
         // The advice for a failure is general, and ends with the restart. The cause's steps say more.
         let advice = if has_failed {
@@ -154,20 +155,15 @@ impl ProblemNote {
             self.steps
                 .insert(position.unwrap_or(self.steps.len()), restart);
         }
-        if let Some(last_resort) = cause.and_then(Diagnostic::last_resort) {
-            prose.closing = Some(match prose.closing.take() {
-                Some(closing) => format!("{closing} {last_resort}"),
-                None => last_resort.to_owned(),
-            });
-        }
+        let restart = prose.closing.take().unwrap_or_default();
+        prose.closing = Some(join_sentences(&[&restart, &caveats]));
         self.with_composed_remedy()
     }
 
     fn with_composed_remedy(mut self) -> Self {
+        self.prose.closing.take_if(|text| text.is_empty());
         let steps = Step::in_one_line(&self.steps);
-        let mut sentences = vec![self.advice(), &steps, self.closing().unwrap_or_default()];
-        sentences.retain(|text| !text.is_empty());
-        self.remedy = sentences.join(" ");
+        self.remedy = join_sentences(&[self.advice(), &steps, self.closing().unwrap_or_default()]);
         self
     }
 }
@@ -222,10 +218,12 @@ impl From<Problem> for ProblemNote {
         let mut prose = Prose {
             cause: problem.cause.clone(),
             advice,
+            closing: Some(problem.caveat.clone()),
             ..Prose::default()
         };
         let mut steps = Vec::new();
         if let Some(parts) = problem.cause_parts.clone() {
+            prose.closing = Some(join_sentences(&[parts.caveats(), &problem.caveat]));
             prose.cause = Some(parts.summary);
             prose.details = parts.details;
             prose.page = parts.page;

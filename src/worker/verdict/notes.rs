@@ -35,6 +35,8 @@ const NAMED_IDS: usize = 3;
 const STAYS: &str = "This stays until a comparison ends with “verified”. To accept the topics as they are, use \
                      --dismiss instead of --repair.";
 
+const UNNOTICED: &str = "Until verification works, a loss would go unnoticed.";
+
 /// Only the operator knows the ids of the events, so there is no command to paste.
 const RESEND: &str =
     "with the table's function outbox_resend, or else with walpost's command resend";
@@ -221,25 +223,25 @@ fn losses(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
     let skipped = figures.skipped_events;
     let lost = figures.dead_letters.lost;
     let skipped = (skipped > 0).then(|| {
-        let (advice, step) = if figures.has_change_events() {
-            (STAYS.to_owned(), repair_topics())
-        } else {
-            let advice = format!("Resend the events if needed, {RESEND}. {CAVEAT}");
-            (advice, dismiss_count(figures))
-        };
-        Problem::new(
-            &format!("{} skipped", many(skipped, "event")),
-            &format!("The log has the cause. {advice}"),
-            LogCode::EventDropped,
-        )
-        .step(step)
+        let title = format!("{} skipped", many(skipped, "event"));
+        let code = LogCode::EventDropped;
+        if figures.has_change_events() {
+            return Problem::new(&title, "Find the cause in the log, and fix it.", code)
+                .step(repair_topics())
+                .with_caveat(STAYS);
+        }
+        let remedy = format!("Find the cause in the log. Resend the events if needed, {RESEND}.");
+        Problem::new(&title, &remedy, code)
+            .step(dismiss_count(figures))
+            .with_caveat(CAVEAT)
     });
     let lost = (lost > 0).then(|| {
         Problem::new(
             &format!("{} deleted by Kafka", many(lost, "pending dead letter")),
-            &format!("Resend their events, {RESEND}. {CAVEAT}"),
+            &format!("Resend their events, {RESEND}."),
             LogCode::DeadLettersLost,
         )
+        .with_caveat(CAVEAT)
         .step(dismiss_count(figures))
     });
     skipped.into_iter().chain(lost)
@@ -263,9 +265,8 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Problem> {
     } else if pending == 0 {
         let cause = letters.pending_error.as_ref()?;
         let cause = whole_error(cause, letters.pending_error_parts.as_ref());
-        let remedy = "Records may be pending.";
-        let list = "List them, which needs the same access to the topic";
-        let note = Problem::new("Dead letters cannot be counted", remedy, UNCOUNTED)
+        let list = "List any pending records, which needs the same access to the topic";
+        let note = Problem::new("Dead letters cannot be counted", "", UNCOUNTED)
             .step(Step::walpost(list, &["dlq", "list"]));
         let note = note.with_cause_code(letters.pending_error_code);
         return Some(note.caused_by(Some(cause)));
@@ -274,17 +275,18 @@ fn pending_dead_letters(letters: &DeadLetterStatus) -> Option<Problem> {
     if let Some(blocked @ 1..) = letters.blocked_aggregates {
         title += &format!(", {} blocked", many(blocked, "aggregate"));
     }
-    let mut remedy = "Fix the cause, then replay or discard the records.".to_owned();
+    let mut caveat = "If some must not be delivered, discard them before the replay.".to_owned();
     if letters.replay_may_reorder {
-        remedy += &format!(" The sink blocks no key, so {REPLAY_CAVEAT}.");
+        caveat += &format!(" The sink blocks no key, so {REPLAY_CAVEAT}.");
     }
-    let note = Problem::new(&title, &remedy, LogCode::EventDeadLettered)
+    let note = Problem::new(&title, "", LogCode::EventDeadLettered)
+        .with_caveat(&caveat)
         .step(Step::walpost(
             "List them with their causes",
             &["dlq", "list"],
         ))
         .step(Step::walpost(
-            "After the fix, replay them",
+            "Fix the cause, and replay them",
             &["dlq", "replay", "--all"],
         ));
     Some(note)
@@ -294,9 +296,9 @@ fn marking(marking: &MarkingStatus) -> Option<Problem> {
     (marking.error.is_some() || marking.lag_seconds > LATE).then(|| {
         // An error names its own cause.
         let remedy = if marking.error.is_some() {
-            "Delivery continues."
+            ""
         } else {
-            "Delivery continues. Look for row locks."
+            "Look for row locks."
         };
         Problem::new(
             "Delivered rows are not marked as sent",
@@ -304,6 +306,7 @@ fn marking(marking: &MarkingStatus) -> Option<Problem> {
             LogCode::MarkingIncomplete,
         )
         .step(Step::walpost("Test the statement", &["check"]))
+        .with_caveat("Delivery continues.")
         .caused_by(
             marking
                 .error
@@ -315,6 +318,8 @@ fn marking(marking: &MarkingStatus) -> Option<Problem> {
 }
 
 fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
+    const LEFT_OUT: &str =
+        "A repair leaves out an event that could overwrite a newer one on a compacted topic.";
     let missing = figures.source.missing().map(|(events, ids)| {
         let named = (!ids.is_empty()).then(|| {
             let shown = &ids[..ids.len().min(NAMED_IDS)];
@@ -323,9 +328,10 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
         });
         Problem::new(
             &format!("{} missing from Kafka", many(events, "event")),
-            "A repair leaves out an event that could overwrite a newer one on a compacted topic.",
+            "",
             LogCode::EventsMissing,
         )
+        .with_caveat(LEFT_OUT)
         .step(Step::walpost(
             "Publish them with Repair on the connector's page, or with this command",
             &["verify", "--all", "--repair"],
@@ -338,9 +344,10 @@ fn verification(figures: &ConnectorStatus) -> impl Iterator<Item = Problem> {
     let failing = error.map(|error| {
         Problem::new(
             "Delivery cannot be verified",
-            "A loss would go unnoticed.",
+            "",
             LogCode::VerificationFailed,
         )
+        .with_caveat(UNNOTICED)
         .step(Step::walpost("Test what verification needs", &["check"]))
         .caused_by(Some(whole_error(error, parts)))
         .with_cause_code(verification.and_then(|it| it.error_code))
@@ -352,16 +359,22 @@ fn unreadable_topics(figures: &ConnectorStatus) -> Option<Problem> {
     let topics = &figures.source.verification.as_ref()?.unreadable_topics;
     (!topics.is_empty()).then(|| {
         let remedy = format!(
-            "A loss would go unnoticed. Grant the connector's principal the Read ACL on {}. The next \
-             background verification clears this.",
+            "Grant the connector's principal the Read ACL on {}.",
             topics.join(", ")
         );
-        Problem::new("Verification lacks the Read ACL", &remedy, LogCode::KafkaAclMissing)
+        Problem::new(
+            "Verification lacks the Read ACL",
+            &remedy,
+            LogCode::KafkaAclMissing,
+        )
+        .with_caveat(&format!(
+            "{UNNOTICED} The next background verification clears this."
+        ))
     })
 }
 
 fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Problem {
-    const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
+    const COMPARES: &str = "Wait while the connector compares the outbox with Kafka. It then clears this or \
                             reports the missing events.";
     let parts = cause
         .cause_parts
@@ -372,17 +385,18 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
             "snapshotting" => "The snapshot publishes every row that still exists",
             _ => "Every row that still exists is in Kafka",
         };
-        let remedy = format!(
+        let caveat = format!(
             "{rows}. No comparison can find the other events, so the dismissal is the only step left."
         );
         let code = LogCode::ExistingRowsUnverified;
-        return Problem::new("Events of deleted rows may be missing", &remedy, code)
+        return Problem::new("Events of deleted rows may be missing", "", code)
+            .with_caveat(&caveat)
             .step(dismiss("To accept their possible loss, clear this"))
             .caused_by(Some(parts))
             .since(Some(cause.seconds));
     }
     if cause.existing_rows {
-        let remedy = if cause.is_offset_set && !figures.has_change_events() {
+        let caveat = if cause.is_offset_set && !figures.has_change_events() {
             "This stays after the repair if the records of some rows may have expired. A snapshot would \
              publish expired events again, as duplicates after newer events. To accept the topics as they \
              are, use --dismiss instead of --all --repair."
@@ -392,7 +406,8 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
              --dismiss instead of --all --repair."
         };
         let code = LogCode::ExistingRowsUnverified;
-        return Problem::new("Kafka may lack existing rows", remedy, code)
+        return Problem::new("Kafka may lack existing rows", "", code)
+            .with_caveat(caveat)
             .step(Step::walpost(
                 "Run the repair, and follow its output",
                 &["verify", "--all", "--repair"],
@@ -403,12 +418,14 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
     if figures.has_change_events() {
         let title = "Topics may differ from their tables";
         let note = match &cause.why_not {
-            Some(why) if !cause.clearable => {
-                let remedy = format!("A comparison with Kafka cannot clear this: {why}.");
-                Problem::new(title, &remedy, LogCode::TopicsMayDiffer)
-                    .step(dismiss("Only to accept the topics as they are, clear this"))
-            }
-            _ => Problem::new(title, STAYS, LogCode::TopicsMayDiffer).step(repair_topics()),
+            Some(why) if !cause.clearable => Problem::new(title, "", LogCode::TopicsMayDiffer)
+                .with_caveat(&format!(
+                    "A comparison with Kafka cannot clear this: {why}."
+                ))
+                .step(dismiss("Only to accept the topics as they are, clear this")),
+            _ => Problem::new(title, "", LogCode::TopicsMayDiffer)
+                .step(repair_topics())
+                .with_caveat(STAYS),
         };
         return note.caused_by(Some(parts)).since(Some(cause.seconds));
     }
@@ -416,10 +433,7 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
     let remedy = match (cause.clearable, why) {
         (true, None) => COMPARES.to_owned(),
         (true, Some(error)) => format!("{COMPARES} Its last attempt has failed: {error}."),
-        (false, _) => format!(
-            "A comparison with Kafka cannot clear this: {}. Resend the events if needed, {RESEND}.",
-            why.unwrap_or("the rows cannot be compared")
-        ),
+        (false, _) => format!("Resend the events if needed, {RESEND}."),
     };
     let mut note = Problem::new(
         "Events may be missing",
@@ -427,7 +441,10 @@ fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Probl
         LogCode::EventsMayBeMissing,
     );
     if !cause.clearable {
-        note = note.step(dismiss("Then clear this"));
+        let why = why.unwrap_or("the rows cannot be compared");
+        note = note.step(dismiss("Then clear this")).with_caveat(&format!(
+            "A comparison with Kafka cannot clear this: {why}."
+        ));
     } else if why.is_some() {
         note = note.step(dismiss(
             "Only to accept the possible loss without a comparison, clear this",
@@ -461,9 +478,9 @@ fn delays(figures: &ConnectorStatus, reported: &[Problem]) -> Vec<Problem> {
     let is_blocked = reported.iter().any(Problem::blocks_delivery);
     if late.is_some() && !is_blocked && figures.state != "paused" {
         let remedy = if figures.events_per_second > 0.0 {
-            "Events are flowing. If the lag does not shrink, find the bottleneck."
+            "Watch the lag, and find the bottleneck if it does not shrink. Events are flowing."
         } else {
-            "No events are reaching Kafka. A large transaction may be in progress."
+            "Look for a large transaction in progress, because no events are reaching Kafka."
         };
         let mut note = Problem::new("Events are late", remedy, LogCode::EventsLate).since(late);
         if may_be_limited_by_transport(figures, reported) {
@@ -488,8 +505,8 @@ fn delays(figures: &ConnectorStatus, reported: &[Problem]) -> Vec<Problem> {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
             notes.push(Problem::new(
                 &format!("The slot will reach its WAL retention limit{left}"),
-                "Postgres then invalidates the slot and events are lost. Restore delivery, or \
-                 raise max_slot_wal_keep_size.",
+                "Restore delivery, or raise max_slot_wal_keep_size. At the limit, Postgres invalidates the \
+                 slot and events are lost.",
                 if is_unreserved {
                     LogCode::SlotAtRisk
                 } else {
@@ -504,7 +521,7 @@ fn delays(figures: &ConnectorStatus, reported: &[Problem]) -> Vec<Problem> {
         let note = Problem::new(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
             &format!(
-                "The earlier event was lost or dead-lettered. Replay it, or resend it at its source, {RESEND}. \
+                "Replay the earlier event if it is a dead letter, or resend it at its source, {RESEND}. \
                  If it will never arrive, skip it with the inbox's function inbox_repair."
             ),
             LogCode::SinkVersionAwaited,

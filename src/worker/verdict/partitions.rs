@@ -24,7 +24,7 @@ pub(super) fn note(unused: &UnusedPartitionsStatus) -> Option<Problem> {
         .map(|topic| format!("{}:{}", topic.topic, topic.partitions))
         .collect();
     let advice = format!(
-        "Each key stays in its partition, so that its last record is right, and nothing needs to be done. To move the \
+        "Do nothing: each key stays in its partition, so that its last record is right. To move the \
          keys anyway, let all consumers catch up, and add {} to partitioning.confirmed; a consumer that reads the earlier \
          records may then end with wrong rows. A new topic with enough partitions avoids that, and gets a snapshot if \
          snapshot.mode asks for one.",

@@ -83,11 +83,50 @@ fn the_remedy_and_its_restart_precede_the_last_resort() {
 
     let with_step = Diagnostic::new("poison")
         .step(Step::command("Raise it", &["raise"]))
-        .with_last_resort("Or skip it.");
+        .caveat("Or skip it.");
     let note = note_of_failure(with_step, true);
     assert_eq!(texts(&note), ["raise", "walpost restart -w w orders"]);
     assert!(note.details().is_empty());
     assert_eq!(note.closing(), Some("Or skip it."));
+}
+
+#[test]
+fn the_steps_of_a_warning_replace_the_general_remedy_and_precede_all_caveats() {
+    let next_step = |cause: Diagnostic| {
+        let status = reported(|telemetry| telemetry.add_concern(ConcernKind::ExposedColumn, cause));
+        let mut verdict = ConnectorVerdict::new(&seen("orders", State::Running, status));
+        verdict.problems.remove(0).remedy
+    };
+    let caveat = "Records that were published keep the values.";
+    let cause = Diagnostic::new("exposed").caveat("Or accept it.");
+    assert_eq!(
+        next_step(cause.clone().step(Step::sql("Hide it", "SELECT 1"))),
+        format!("Hide it: `SELECT 1;`. Or accept it. {caveat}")
+    );
+    let general = next_step(cause);
+    assert!(
+        general.starts_with("Correct the rule") && general.ends_with(caveat),
+        "{general}"
+    );
+}
+
+#[test]
+fn a_table_whose_snapshot_follows_by_itself_needs_no_operator() {
+    for (causes, is_problem) in [
+        (json!(["column_added", "column_renamed"]), false),
+        (json!(["column_added", "truncated"]), true),
+        (json!(["rows_differ"]), true),
+    ] {
+        let mut status = json!(working(Direction::Source));
+        status["marked_tables"] =
+            json!([{ "table": "t", "causes": causes, "awaits_snapshot": true }]);
+        let status = serde_json::from_value(status).unwrap();
+        let verdict = ConnectorVerdict::new(&seen("orders", State::Running, status));
+        assert_eq!(verdict.problems.len(), usize::from(is_problem), "{causes}");
+        let shown: Vec<_> = verdict.own_notes().collect();
+        assert_eq!(shown.len(), 1, "{causes}");
+        assert_eq!(shown[0].remedy.contains("repair"), is_problem, "{causes}");
+    }
 }
 
 #[test]

@@ -171,7 +171,7 @@ fn a_default_that_fills_existing_rows_is_logged_once() {
         "shared was added to public.parts",
         "volatile was added to public.items",
     ] {
-        walpost.wait_complaint(&[column, "walpost verify --repair"]);
+        walpost.wait_complaint(&[column, "walpost status"]);
     }
     scene.sql("insert into orders values (2)");
     let position = scene.position();

@@ -82,7 +82,8 @@ fn run_without_a_connector_file_has_one_error_that_names_init() {
         let failed = failed
             .expect(2)
             .says(&["walpost init", "config.storage.topic"]);
-        assert_eq!(failed.stderr.lines().count(), 1, "{failed:?}");
+        let errors = failed.stderr.matches("error[config_invalid]: ");
+        assert_eq!(errors.count(), 1, "{failed:?}");
     }
 }
 

@@ -94,7 +94,7 @@ fn status_and_snapshot_find_the_listener_in_the_files() {
     let stranger = connector.clone().named("stranger");
     for (command, text) in [
         ("status", "does not run connector"),
-        ("snapshot", "HTTP 404"),
+        ("snapshot", "No status found"),
     ] {
         let failed = run_files(&[command], &worker, &[&stranger]).expect(2);
         assert_eq!(failed.says(&["stranger", text, "--url"]).stdout, "");

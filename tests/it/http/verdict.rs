@@ -43,7 +43,7 @@ fn a_skipped_event_or_a_pause_is_not_well_until_an_operator_acts() {
     let headline = format!("{name} needs attention");
     status_with(&url, "1 event skipped")
         .expect(3)
-        .says(&[&headline, "Next step: The log has the cause"])
+        .says(&[&headline, "Next step: Find the cause in the log"])
         .says(&["Code: event_dropped"]);
     let printed = run(&["status", "--format", "json", &url]).expect(3);
     let printed: Value = serde_json::from_str(&printed.stdout).unwrap();

@@ -67,8 +67,8 @@ fn a_poison_event_stops_the_sink_behind_those_before_it() {
             "23514",
             "Fix the constraint, statement or setting that rejects the event, then restart the connector. \
              If the cause cannot be fixed",
-            ".dead-letters`. Keep this setting afterwards.",
-            "`errors.tolerance=all`",
+            ".dead-letters`. Then let",
+"`errors.tolerance=all`. Keep the new settings afterwards.",
         ],
     );
     expect_effects(&mut scene, 4);

@@ -4,8 +4,6 @@ use serde_json::Value;
 
 use crate::support::command::binary;
 
-const CHANGE_BACK: &str = "Change this setting back afterwards.";
-
 /// Where a step's text is pasted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -52,12 +50,12 @@ impl Step {
     pub(crate) fn printed_in(output: &str) -> Vec<Self> {
         let mut steps = Vec::new();
         let mut instruction = None;
-        let mut lines = output.lines().peekable();
+        let mut lines = output.lines();
         while let Some(line) = lines.next() {
-            let after = lines.peek().copied().unwrap_or_default();
+            let after: String = lines.clone().collect();
             if let Some(instruction) = instruction
                 && line.starts_with(' ')
-                && let Some(step) = Self::from_prose(instruction, line.trim(), after.trim())
+                && let Some(step) = Self::from_prose(instruction, line.trim(), &after)
             {
                 steps.push(step);
             } else if !line.ends_with(" afterwards.") {
@@ -71,11 +69,11 @@ impl Step {
     pub(crate) fn logged_in(message: &str) -> Vec<Self> {
         let parts = Vec::from_iter(message.split('`'));
         let mut steps = Vec::new();
-        for window in parts.windows(3).step_by(2) {
+        for (position, window) in parts.windows(3).enumerate().step_by(2) {
             if let Some(before) = window[0].strip_suffix(": ") {
                 let instruction = before.rsplit(". ").next().unwrap();
-                let after = window[2].trim_start_matches(['.', ' ']);
-                steps.extend(Self::from_prose(instruction, window[1], after));
+                let after = parts[position + 2..].concat();
+                steps.extend(Self::from_prose(instruction, window[1], &after));
             }
         }
         steps
@@ -92,13 +90,16 @@ impl Step {
         } else {
             return None;
         };
+        // Successive settings share the sentence after the last of them.
+        let afterword = after.split_once(" afterwards.");
         Some(Self {
             kind,
             instruction: instruction.to_owned(),
             text: text.to_owned(),
             is_manual: false,
             needs_stream: instruction.contains("connector streams"),
-            is_temporary: after.starts_with(CHANGE_BACK),
+            is_temporary: kind == Kind::Setting
+                && afterword.is_some_and(|(words, _)| words.ends_with(" back")),
         })
     }
 

@@ -109,14 +109,14 @@ impl Advice<'_> {
         self.second_snapshots(&mut out);
         self.marks(&mut out);
         self.warning(&mut out);
-        out
-    }
-
-    fn risks(&self, out: &mut Printout) {
         let repaired = self.outcome.repaired.as_ref();
         if repaired.is_some_and(|done| done.rows + done.deletes > 0) {
             out.paragraph(REPAIRED_ROWS);
         }
+        out
+    }
+
+    fn risks(&self, out: &mut Printout) {
         if let Some(remedy) = null_remedy(self.outcome, self.connector) {
             out.paragraph(&format!(
                 "some rows have a NULL that the connector publishes as the column's default; to keep NULL, \
@@ -167,9 +167,9 @@ impl Advice<'_> {
         if may_be_shared {
             purpose += ", provided that no other connector writes to these topics";
         }
-        out.paragraph(JDBC_SINKS);
-        out.paragraph(LIVE_ROWS);
         out.step(self.verify(&purpose, &self.options.tables, &words));
+        out.paragraph(LIVE_ROWS);
+        out.paragraph(JDBC_SINKS);
         out.paragraph(KEEP_OLD_KEYS);
         out.alternative(&self.verify(
             "To keep them and clear the warning",

@@ -76,7 +76,8 @@ pub(crate) async fn verify(
         if remedy.text.is_empty() || matches!(format, ListFormat::Json) {
             return Err(failure.steps(remedy.steps));
         }
-        let text = Layout::stdout().diagnostic("", &failure.diagnostic()) + &remedy.text;
+        let label = format!("error[{}]: ", failure.code().name());
+        let text = Layout::stdout().diagnostic(&label, &failure.diagnostic()) + &remedy.text;
         return Ok((text, failure.class().exit_code()));
     }
     let mut repaired = None;

@@ -8,7 +8,7 @@ use super::advice::{null_remedy, shared_topic_risk};
 use super::marks::Marks;
 use super::repair::Repaired;
 use crate::cli::commands::ListFormat;
-use crate::cli::commands::delivery::{id_lines, line};
+use crate::cli::commands::delivery::line;
 use crate::cli::commands::printout::Printout;
 use crate::cli::commands::warning::Warning;
 use crate::common::diagnostic::Layout;
@@ -25,6 +25,9 @@ const LISTED: [KeyStatus; 5] = [
     KeyStatus::Poison,
     KeyStatus::Incomplete,
 ];
+
+/// How many keys of a table and state the text names. More would hide the advice, and JSON has them.
+const SHOWN_KEYS: usize = 3;
 
 /// What the first comparison has found, which a repair then changes.
 pub(super) struct Findings {
@@ -65,7 +68,11 @@ fn counts(count: impl Fn(KeyStatus) -> u64) -> Map<String, Value> {
 impl Findings {
     pub(super) fn of(report: &Report) -> Self {
         let total = |state| report.count(|it| it == state);
-        let lines = KeyStatus::ALL.map(|state| line(state.label(), &total(state).to_string()));
+        let lines: String = KeyStatus::ALL
+            .into_iter()
+            .filter(|state| *state == KeyStatus::Equal || total(*state) > 0)
+            .map(|state| line(state.label(), &total(state).to_string()))
+            .collect();
         let compared = report.tables.values().filter(|it| it.refusal.is_none());
         let tables = format!("{} of {}", compared.count(), report.tables.len());
         let details = report
@@ -79,7 +86,7 @@ impl Findings {
             .map(|(name, table)| table_json(name, table));
         json.insert("tables".to_owned(), members.collect());
         Self {
-            text: lines.concat() + &line("tables", &tables) + &String::from_iter(details),
+            text: lines + &line("tables", &tables) + &String::from_iter(details),
             json,
             differences: report.count(KeyStatus::is_difference),
             replaced_nulls: report
@@ -104,11 +111,18 @@ fn table_text(name: &str, table: &TableReport) -> String {
         if !columns.is_empty() {
             text += &format!("{what} columns: {columns}\n");
         }
-        text += &id_lines(
-            &what,
-            table.keys.get(&state).map_or(&[], Vec::as_slice),
-            total,
-        );
+        for key in table
+            .keys
+            .get(&state)
+            .into_iter()
+            .flatten()
+            .take(SHOWN_KEYS)
+        {
+            text += &format!("{what}: {}\n", printable(key));
+        }
+        if let more @ 1.. = total.saturating_sub(SHOWN_KEYS as u64) {
+            text += &format!("{what}: {more} more; --format json lists up to 1,000\n");
+        }
     }
     text
 }

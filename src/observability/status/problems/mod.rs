@@ -133,7 +133,7 @@ pub(crate) struct Problem {
     pub(crate) cause_code: Option<LogCode>,
     /// How long ago the problem began, if that is known.
     pub(crate) seconds: Option<f64>,
-    /// The whole remedy in one line.
+    /// What to do, as an imperative, with its steps in one line.
     pub(crate) remedy: String,
     /// What `remedy` says besides its steps, if the two differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,6 +141,9 @@ pub(crate) struct Problem {
     /// The steps that follow those of the cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) steps: Vec<Step>,
+    /// The consequences, cautions and alternatives, which follow the steps.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) caveat: String,
     pub(crate) runbook: String,
     /// Whether the status shows the problem as what holds up the connector. A wait is no obstacle
     /// while it is short, or follows from another wait.
@@ -161,6 +164,7 @@ impl Problem {
             cause_parts: None,
             advice: None,
             steps: Vec::new(),
+            caveat: String::new(),
             cause_code: None,
             seconds: None,
             remedy: remedy.to_owned(),
@@ -197,6 +201,19 @@ impl Problem {
             cause_parts: parts.filter(Diagnostic::has_parts),
             ..self
         }
+    }
+
+    /// Sets the `warning` that the problem stands for. Its steps replace a general remedy, because they say more.
+    pub(super) fn relaying(mut self, warning: Diagnostic) -> Self {
+        if self.steps.is_empty() && !warning.steps.is_empty() {
+            self.advice = Some(String::new());
+        }
+        self.caused_by(Some(warning))
+    }
+
+    pub(crate) fn with_caveat(self, sentences: &str) -> Self {
+        let caveat = sentences.to_owned();
+        Self { caveat, ..self }
     }
 
     /// Adds a step to the remedy, whose text so far becomes the advice before the steps.

@@ -12,10 +12,10 @@ use crate::observability::status::remedies::{ATTEMPT_REMEDY, SINK_TOPIC_REMEDY};
 use crate::observability::status::stalls::{SHOWN, SinkStall};
 use crate::observability::telemetry::Reporter;
 
-const PENDING_REMEDY: &str = "nothing is lost: records stay in kafka, and are applied once the database \
-    is available";
-const UNKNOWN_LAG_REMEDY: &str = "nothing is lost: records stay in kafka; check the brokers in \
-    bootstrap.servers, the database and the network";
+const PENDING_REMEDY: &str =
+    "check the database; nothing is lost, because the records stay in kafka";
+const UNKNOWN_LAG_REMEDY: &str = "check the brokers in bootstrap.servers, the database and the network; \
+    nothing is lost, because the records stay in kafka";
 
 /// Returns the problems of a sink that consumes its topics.
 pub(super) fn while_running(reporter: &Reporter, board: &Board, now: Now) -> Vec<Problem> {
@@ -135,10 +135,9 @@ pub(super) fn warnings(board: &Board) -> impl Iterator<Item = Problem> {
 }
 
 fn warning(code: LogCode, cause: Diagnostic) -> Problem {
-    let remedy = "Apply the remedy that the warning names, and check the rows written so far. A restart \
-                  of the connector clears a warning about earlier records.";
-    let problem = Problem::new("The read model may be wrong", remedy, code);
-    problem
+    let caveat = "Also check the rows written so far. A restart of the connector clears a warning about earlier records.";
+    Problem::new("The read model may be wrong", "Fix the cause.", code)
         .of_kind(ProblemKind::ReadModel)
-        .caused_by(Some(cause))
+        .with_caveat(caveat)
+        .relaying(cause)
 }

@@ -13,19 +13,19 @@ use crate::observability::status::remedies::{KAFKA_REMEDY, OFFSETS_REMEDY, POSTG
 use crate::observability::status::unresolved::SETTLED;
 use crate::observability::telemetry::Reporter;
 
-const REGISTRY_REMEDY: &str = "events stay in postgres, and delivery resumes automatically; check the \
-    schema registry and the network";
+const REGISTRY_REMEDY: &str = "check the schema registry and the network; events stay in postgres, and \
+    delivery resumes automatically";
 const STANDBY_REMEDY: &str = "start the standby, or remove its slot from synchronized_standby_slots and \
     reload the server; delivery then resumes automatically";
-const SETUP_REMEDY: &str = "the connector continues once the reported problem is fixed; a new slot \
+const SETUP_REMEDY: &str = "fix the reported problem, and the connector continues; a new slot \
     captures no change from before its creation has finished";
 const REPLAY_REMEDY: &str =
     "wait; streaming starts automatically, and a restart repeats the replay";
 const LOOKUP_REMEDY: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
     check the brokers in bootstrap.servers";
-const TABLES_REMEDY: &str = "this does not stop the stream, but changes may be missing until you apply the \
-    remedy that the warning names; a fix in the database is noticed within 10 s, and a changed \
-    connector file needs a restart of the process";
+const TABLES_REMEDY: &str = "correct the publication, or the tables in the connector's file";
+const TABLES_CAVEAT: &str = "The stream continues meanwhile, but changes may be missing. The connector notices \
+    a fix in the database within 10 s, and an edited file only when the process starts.";
 
 /// The title of the only obstacle that does not block delivery.
 const UNCOVERED_TABLES: &str = "the publication does not cover the selected tables";
@@ -156,7 +156,7 @@ fn stream_wait(board: &Board, now: Now) -> Problem {
         None if matches!(board.current_state(), State::Snapshotting) => (
             "the snapshot waits for postgres",
             LogCode::PostgresAwaited,
-            "resumes automatically; look for a slow query or a lock in pg_stat_activity",
+            "look for a slow query or a lock in pg_stat_activity; the snapshot resumes automatically",
         ),
         None => (
             "postgres is ahead, and nothing arrives from it",
@@ -209,7 +209,7 @@ fn lost_slot(board: &Board, now: Now) -> Option<Problem> {
         None => format!("{TITLE} (wal_status = {status})"),
     };
     let code = LogCode::SlotInvalidated;
-    let remedy = "events may be missing; see docs/troubleshooting.md#gaps-exit-code-3";
+    let remedy = "follow docs/troubleshooting.md#gaps-exit-code-3, because events may be missing";
     let problem = Problem::obstacle(ProblemKind::LostSlot, TITLE, code, remedy);
     let problem = problem.caused_by(sample.invalidation_reason.as_ref());
     Some(problem.failing_readiness(Some(reason)))
@@ -224,7 +224,17 @@ fn troubles(board: &Board) -> Vec<Problem> {
             Trouble::Kafka => {
                 return Problem::not_ready(ProblemKind::KafkaClient, code, error.to_string());
             }
-            Trouble::Publication => (ProblemKind::Publication, UNCOVERED_TABLES, TABLES_REMEDY),
+            Trouble::Publication => {
+                return Problem::obstacle(
+                    ProblemKind::Publication,
+                    UNCOVERED_TABLES,
+                    code,
+                    TABLES_REMEDY,
+                )
+                .with_caveat(TABLES_CAVEAT)
+                .relaying(error.message.diagnostic.clone())
+                .failing_readiness(Some(error.to_string()));
+            }
             Trouble::Slot => (
                 ProblemKind::RetainedWal,
                 "the slot retains too much wal",

@@ -259,14 +259,14 @@ fn describe(
             }
             let accept = mismatch.accept_advice([label.as_str()]);
             problem
-                .detail(format!("If you have removed the filter on purpose, {accept} instead."))
+                .caveat(format!("If you have removed the filter on purpose, {accept} instead."))
                 .see(TABLES_PAGE)
         }
         Cause::UnfilteredChanges(before) => {
             let summary = format!("{label} has waiting changes that may have been written without its row filter");
             let accept = mismatch.accept_advice([label.as_str()]);
             with_skip(connector, Diagnostic::new(summary), *before)
-                .detail(format!("If they may be published, {accept} instead."))
+                .caveat(format!("If they may be published, {accept} instead."))
                 .see(TABLES_PAGE)
         }
         // The text names no table, so that thousands of them share one warning.

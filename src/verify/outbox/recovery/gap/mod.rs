@@ -364,7 +364,7 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
         worst,
         AbsenceReason::MayOverwrite | AbsenceReason::MayReorder | AbsenceReason::UnknownOrder
     ) {
-        failure = failure.detail(
+        failure = failure.caveat(
             "A forced recovery lists these rows. Afterwards, resend the newest \
                  event of their keys.",
         );
@@ -398,7 +398,7 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
     if let Some(column) = &report.unnamed_sequence {
         failure = failure.detail(format!(
             "If each transaction locks its aggregate before it inserts the event, set \
-             outbox.sequence.column={column} instead, and start again."
+             outbox.sequence.column={column}, and start again."
         ));
     }
     Err(failure
