@@ -1,6 +1,6 @@
 //! What the attempts of a connector share: its setup, and what they have learned.
 
-use std::sync::atomic::AtomicI32;
+use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{Arc, Once, OnceLock};
 
 use tokio::time::Instant;
@@ -63,6 +63,8 @@ pub(crate) struct Context {
     /// The pid of the connector's latest walsender; 0 before the first stream.
     pub(super) walsender: AtomicI32,
     pub(super) unfenced_standby_warning: Once,
+    /// Another process has held the slot since this one last stored an offset.
+    pub(super) has_stood_by: Arc<AtomicBool>,
     /// A run id for Debezium's context headers.
     pub(super) run_id: String,
     /// The connector's outbox tables.
@@ -151,6 +153,7 @@ impl Context {
             shutdown_deadline: OnceLock::new(),
             walsender: AtomicI32::new(0),
             unfenced_standby_warning: Once::new(),
+            has_stood_by: Arc::default(),
             run_id: uuid::Uuid::new_v4().to_string(),
             ownership: Ownership::default(),
             catalog_change: Arc::default(),

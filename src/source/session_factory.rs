@@ -59,6 +59,16 @@ impl SessionFactory {
         pinned: &Arc<SourceConnector>,
         purpose: &str,
     ) -> Result<(Session, SourceConnector), Failure> {
+        let (_, connector) = self.with_credentials(pinned);
+        let session = Session::open(&connector.database, purpose).await?;
+        Ok((session, connector))
+    }
+
+    /// The worker and the `pinned` connector with the current credentials.
+    pub(crate) fn with_credentials(
+        &self,
+        pinned: &Arc<SourceConnector>,
+    ) -> (Arc<Worker>, SourceConnector) {
         let mut worker = Arc::clone(&self.worker);
         let mut connector = Arc::clone(pinned);
         self.credentials
@@ -68,7 +78,6 @@ impl SessionFactory {
             database: self.credentials.database(&pinned.database),
             ..Arc::unwrap_or_clone(connector)
         };
-        let session = Session::open(&connector.database, purpose).await?;
-        Ok((session, connector))
+        (worker, connector)
     }
 }

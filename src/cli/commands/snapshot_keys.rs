@@ -8,7 +8,7 @@ use super::snapshot::{Outcome, render};
 use crate::cli::snapshot::Snapshot;
 use crate::common::error::Failure;
 use crate::config::syntax::key_list::{
-    self, ListedKey, MAX_DRY_RUN_BYTES, MAX_DRY_RUN_KEYS, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS,
+    self, ListedKey, MAX_DRY_RUN_BYTES, MAX_DRY_RUN_KEYS, batches, split,
 };
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::worker::http::snapshot_bodies::{InvalidKey, KeyLookup, Receipt};
@@ -95,34 +95,6 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
         return Err("it is larger than 64 MiB; split it".to_owned());
     }
     Ok(bytes)
-}
-
-/// Splits the keys into the largest requests.
-pub(super) fn batches(keys: &[ListedKey]) -> Result<Vec<&[ListedKey]>, String> {
-    split(keys, MAX_REQUEST_KEYS, MAX_REQUEST_BYTES)
-}
-
-fn split(
-    mut keys: &[ListedKey],
-    max_keys: usize,
-    max_bytes: usize,
-) -> Result<Vec<&[ListedKey]>, String> {
-    let mut batches = Vec::new();
-    while let Some((line, _)) = keys.first() {
-        let mut bytes = 0;
-        let fits = |(_, key): &&ListedKey| {
-            bytes += key_list::key_bytes(key);
-            bytes <= max_bytes
-        };
-        let length = keys.iter().take(max_keys).take_while(fits).count();
-        if length == 0 {
-            return Err(format!("line {line} has a key of more than 48 KiB"));
-        }
-        let (batch, rest) = keys.split_at(length);
-        batches.push(batch);
-        keys = rest;
-    }
-    Ok(batches)
 }
 
 #[cfg(test)]

@@ -74,6 +74,34 @@ pub(crate) fn key_bytes(key: &Key) -> usize {
     key.iter().map(|part| part.len() + 4).sum()
 }
 
+/// Splits the keys into the largest requests.
+pub(crate) fn batches(keys: &[ListedKey]) -> Result<Vec<&[ListedKey]>, String> {
+    split(keys, MAX_REQUEST_KEYS, MAX_REQUEST_BYTES)
+}
+
+pub(crate) fn split(
+    mut keys: &[ListedKey],
+    max_keys: usize,
+    max_bytes: usize,
+) -> Result<Vec<&[ListedKey]>, String> {
+    let mut batches = Vec::new();
+    while let Some((line, _)) = keys.first() {
+        let mut bytes = 0;
+        let fits = |(_, key): &&ListedKey| {
+            bytes += key_bytes(key);
+            bytes <= max_bytes
+        };
+        let length = keys.iter().take(max_keys).take_while(fits).count();
+        if length == 0 {
+            return Err(format!("line {line} has a key of more than 48 KiB"));
+        }
+        let (batch, rest) = keys.split_at(length);
+        batches.push(batch);
+        keys = rest;
+    }
+    Ok(batches)
+}
+
 /// The distinct keys of a file.
 pub(crate) fn parse(bytes: &[u8], columns: &[KeyColumn]) -> Result<Vec<ListedKey>, String> {
     let decoded = Decoded::new(bytes);

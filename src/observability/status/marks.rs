@@ -1,6 +1,8 @@
 //! Marked tables, whose topics of change events may differ from their rows, and the last comparison
 //! of both.
 
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 
 use crate::common::diagnostic::Step;
@@ -146,6 +148,9 @@ pub(crate) struct MarkedTable {
     pub(crate) no_snapshot: Option<String>,
     /// Whether a snapshot that replaces the stale values in the table's topic is due or running.
     pub(crate) awaits_snapshot: bool,
+    /// Whether the connector is yet to compare the table with its topic, which may clear the mark.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_comparison: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) no_repair: Option<RepairObstacle>,
     /// Whether the table has the cause [`MarkCause::Returned`], and a column list in the publication.
@@ -167,6 +172,18 @@ pub(crate) enum RepairObstacle {
 }
 
 impl MarkedTable {
+    pub(crate) fn new(table: String, causes: Vec<MarkCause>) -> Self {
+        Self {
+            table,
+            causes,
+            no_snapshot: None,
+            awaits_snapshot: false,
+            awaits_comparison: false,
+            no_repair: None,
+            has_column_list: false,
+        }
+    }
+
     pub(crate) fn has(&self, kind: MarkKind) -> bool {
         self.causes.iter().any(|cause| cause.kind() == kind)
     }
@@ -190,6 +207,12 @@ impl MarkedTable {
         }
         match &self.no_snapshot {
             _ if self.awaits_snapshot => format!("{causes} (a snapshot follows by itself)"),
+            _ if self.awaits_comparison && self.no_snapshot.is_none() => {
+                format!("{causes} (a comparison follows by itself)")
+            }
+            Some(reason) if self.awaits_comparison => format!(
+                "{causes} (no automatic snapshot: {reason}; a comparison follows by itself)"
+            ),
             Some(reason) => format!("{causes} (no automatic snapshot: {reason})"),
             None => causes,
         }
@@ -222,6 +245,9 @@ pub(crate) struct LastComparison {
 pub(crate) struct MarkStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) marked_tables: Vec<MarkedTable>,
+    /// How many tables the connector is yet to compare with their topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pending_comparisons: Option<NonZeroU64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_comparison: Option<LastComparison>,
     #[serde(skip_serializing_if = "UnusedPartitionsStatus::is_empty")]

@@ -140,6 +140,7 @@ impl IncrementalSnapshots {
         if makes_room && let Some(captured) = self.catalog.listed.clone() {
             self.queue_automatic(&captured);
         }
+        self.continue_repairs();
     }
 
     pub(super) fn on_answer(&mut self, answer: Result<Answer, Failure>) {
@@ -290,6 +291,16 @@ impl IncrementalSnapshots {
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {
         if let Some(cause) = self.key_refusal(&plan) {
+            // Nobody has named the keys of an automatic repair, and its table is compared again.
+            if self
+                .queue
+                .work
+                .jobs
+                .front()
+                .is_some_and(|job| job.follows_migration)
+            {
+                return self.end_job(SnapshotPhase::Stopped, None);
+            }
             return self.end_job(SnapshotPhase::Failed, Some(cause.into()));
         }
         let has_hidden_key =

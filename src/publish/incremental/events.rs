@@ -221,9 +221,17 @@ impl IncrementalSnapshots {
             self.queue.work.jobs.front_mut(),
         ) && let Some(window) = planned.window.take()
             && let Some(lsn) = window.closes_at()
-            && let Some(Publishable { mut rows, deletes }) = job.scan.advance(window)
+            && let Some(Publishable {
+                mut rows,
+                mut deletes,
+            }) = job.scan.advance(window)
         {
             self.waits.begin_chunk(job);
+            // Only an operator may delete keys. The stream has the delete of a row that is gone since a comparison.
+            if job.follows_migration {
+                job.scan.deletes = 0;
+                deletes.clear();
+            }
             if let Wanted::Keys(terms) = &job.wanted
                 && job.scan.deletes > terms.max_deletes
             {
@@ -274,6 +282,16 @@ impl IncrementalSnapshots {
                     let rewrites = &mut self.queue.work.rewrites;
                     self.checkpoints.is_dirty |=
                         rewrites.add_truncate(change.relation.oid, newest_oid);
+                    // Either consumers get the truncate, or it marks the table itself.
+                    if self
+                        .queue
+                        .known
+                        .doubts
+                        .kept_rows
+                        .insert(change.relation.oid)
+                    {
+                        self.store_marks();
+                    }
                 }
             }
             Event::Commit(point) => {

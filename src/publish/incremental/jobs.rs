@@ -31,7 +31,7 @@ pub(super) struct Job {
     /// In a snapshot of named keys of a partitioned table, the keys of the partitions that are still to be read.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub(super) later_keys: VecDeque<KeyGroup>,
-    /// Whether `migration.strategy=snapshot` queued this snapshot automatically after a schema change.
+    /// Whether `migration.strategy=snapshot` queued this snapshot automatically, after a schema change or a comparison.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) follows_migration: bool,
     /// Whether the initial load owes this snapshot.

@@ -13,6 +13,7 @@
 //! - Schema changes: `findings` logs them, and `remedies` acts on the marks. `old_keys` publishes the
 //!   tombstones that precede the snapshot of a table whose key has changed. `alterations` waits for the evidence
 //!   that an altered publication has lost nothing. `topics` notices recreated and grown topics.
+//! - `comparisons` compares tables with their topics when in doubt, and `repairs` publishes the rows that differ.
 //!
 //! Without a signal table, a client sends its request to the running process. A logical decoding message would be a
 //! write to the database, and would let any role send an SQL condition.
@@ -21,6 +22,7 @@ mod alterations;
 mod checkpoints;
 mod chunk_flow;
 mod commands;
+mod comparisons;
 mod cycle;
 mod ended;
 mod events;
@@ -36,6 +38,7 @@ mod old_keys;
 mod outcome;
 mod queue;
 mod remedies;
+mod repairs;
 mod rewrites;
 mod status;
 mod stored_tables;
@@ -68,6 +71,7 @@ use alterations::AlterationWatch;
 use checkpoints::Checkpoints;
 use chunk_flow::ChunkFlow;
 use commands::ReaderThread;
+use comparisons::Comparisons;
 use cycle::SnapshotCycle;
 use events::StreamHistory;
 pub(crate) use finished::FinishedSnapshots;
@@ -100,6 +104,7 @@ pub(super) enum SnapshotInput {
     CatalogChange,
     Statistics(StatisticsWait),
     TopicsChanged,
+    Compared,
     Timer,
     ReportDue,
     /// The next batch of tombstones for a table's former keys. An empty batch means that no more follow.
@@ -134,6 +139,7 @@ pub(super) struct IncrementalSnapshots {
     store: Arc<OffsetStore>,
     queue: Queue,
     remedies: Remedies,
+    comparisons: Comparisons,
     deletions: OldKeyDeletions,
     stream: StreamHistory,
     cycle: SnapshotCycle,
@@ -184,6 +190,7 @@ impl IncrementalSnapshots {
             store: Arc::clone(store),
             queue: Queue::new(store.snapshots().current(), ended, at),
             remedies: Remedies::default(),
+            comparisons: Comparisons::new(context),
             deletions: OldKeyDeletions::new(flow.min_rows),
             stream: StreamHistory::new(at),
             cycle: SnapshotCycle::new(),
@@ -219,6 +226,7 @@ impl IncrementalSnapshots {
             snapshots.queue.work.signals.push(request);
         }
         snapshots.take_over();
+        snapshots.follow_former_process();
         snapshots.proceed(at);
         Ok(Some(Box::new(snapshots)))
     }
@@ -230,7 +238,11 @@ impl IncrementalSnapshots {
             return std::future::pending().await;
         };
         let calls = this.calls.waiting.len() + this.remedies.comparisons.len();
-        let deadlines = [this.cycle.deadline(), this.remedies.list_at];
+        let deadlines = [
+            this.cycle.deadline(),
+            this.remedies.list_at,
+            this.comparisons.check_at,
+        ];
         let deadline = deadlines.into_iter().flatten().min();
         tokio::select! {
             biased;
@@ -238,6 +250,7 @@ impl IncrementalSnapshots {
             Some(call) = this.calls.incoming.recv(), if calls < MAX_CALLS => SnapshotInput::Call(call),
             () = this.catalog.changed.notified() => SnapshotInput::CatalogChange,
             Some(wait) = this.alterations.finished() => SnapshotInput::Statistics(wait),
+            Some(()) = this.comparisons.finished() => SnapshotInput::Compared,
             () = this.topics.changed() => SnapshotInput::TopicsChanged,
             () = this.timer.until(deadline) => SnapshotInput::Timer,
             () = this.reports.due() => SnapshotInput::ReportDue,
@@ -256,6 +269,9 @@ impl IncrementalSnapshots {
                 self.calls.waiting.push((request, reply));
             }
             SnapshotInput::Call((StreamRequest::ClearPossibleLosses(id), reply)) => {
+                if id.is_none() && self.store.possible_losses().stored().is_some() {
+                    self.queue.known.keep_all_differences();
+                }
                 let receipt = possible_loss::clear(&self.store, id.as_deref());
                 if id.is_none() {
                     self.queue.dismiss_all();
@@ -275,7 +291,7 @@ impl IncrementalSnapshots {
                 self.cycle.must_list = true;
             }
             SnapshotInput::Tombstones(batch) => self.on_tombstones(batch),
-            SnapshotInput::CatalogChange => self.cycle.must_list = true,
+            SnapshotInput::CatalogChange | SnapshotInput::Compared => self.cycle.must_list = true,
             SnapshotInput::Statistics(wait) => {
                 self.queue.known.statistics_wait = wait;
                 self.cycle.must_list = true;
@@ -287,6 +303,9 @@ impl IncrementalSnapshots {
                 let due = self.remedies.list_at.take_if(|at| *at <= now);
                 self.cycle.must_list |= due.is_some();
                 self.cycle.on_timer(now);
+                if self.comparisons.check_at.take_if(|at| *at <= now).is_some() {
+                    self.check_comparisons()?;
+                }
             }
         }
         self.proceed(at);
@@ -301,6 +320,7 @@ impl IncrementalSnapshots {
             self.queue.log_ends(self.checkpoints.stored, stored);
             self.checkpoints.stored = stored;
             self.waits.on_stored(stored);
+            self.comparisons.on_stored();
             self.hidden_progress.on_stored(stored);
             self.on_load_stored(stored);
             self.on_topic_marks_stored();

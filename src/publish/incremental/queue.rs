@@ -531,7 +531,7 @@ impl Queue {
 
     /// Queues `job` and returns its id. A queued snapshot of the same rows starts over, because the client that
     /// asks again may have missed its first rows.
-    fn enqueue(&mut self, job: Job) -> JobId {
+    pub(super) fn enqueue(&mut self, job: Job) -> JobId {
         let outlasts =
             |it: &EndedSnapshot| it.has_failed() && it.needs_all_rows && job.wanted != Wanted::All;
         if !self.ended.get(&job.table).is_some_and(outlasts) {

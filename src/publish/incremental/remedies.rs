@@ -8,6 +8,7 @@
 //! `KnownTables::snapshot_obstacle` decides which tables get no automatic snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -18,7 +19,9 @@ use super::IncrementalSnapshots;
 use super::findings::log_finding;
 use super::jobs::Job;
 use crate::config::{MigrationStrategy, SnapshotRequest, SourceConnector};
-use crate::observability::{MarkCause, MarkKind, MarkStatus, RepairObstacle, SnapshotPhase};
+use crate::observability::{
+    MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle, SnapshotPhase,
+};
 use crate::publish::requests::SnapshotReceipt;
 use crate::records::record_shape;
 use crate::source::incremental::{Plan, Range, Wanted};
@@ -28,7 +31,7 @@ use crate::source::tables::{
 };
 
 /// How long the catalog must show no further schema change before automatic snapshots are queued.
-const QUIET: Duration = Duration::from_secs(10);
+pub(super) const QUIET: Duration = Duration::from_secs(10);
 
 /// The longest time for which a series of schema changes can delay automatic snapshots.
 const LONGEST_BURST: Duration = Duration::from_secs(300);
@@ -64,7 +67,8 @@ pub(super) struct Remedies {
     burst: Option<Burst>,
     /// For the OID of a table whose topic has stale values, why the table gets no automatic snapshot.
     obstacles: BTreeMap<u32, String>,
-    /// The OIDs of the tables whose topics have stale values, and that may get an automatic snapshot.
+    /// The OIDs of the tables whose topics have stale values or await a comparison, and that may get an automatic
+    /// snapshot.
     eligible: BTreeSet<u32>,
     /// The tables whose rows or records have no usable key.
     keyless: BTreeSet<u32>,
@@ -72,11 +76,22 @@ pub(super) struct Remedies {
     with_column_list: BTreeSet<u32>,
 }
 
+impl Remedies {
+    pub(super) fn is_in_burst(&self) -> bool {
+        self.burst.is_some()
+    }
+
+    pub(super) fn is_eligible(&self, oid: u32) -> bool {
+        self.eligible.contains(&oid)
+    }
+}
+
 impl IncrementalSnapshots {
     pub(super) fn begin_listing(&mut self) {
         self.remedies.listed_comparisons = self.remedies.comparisons.len();
         self.queue.known.begin_listing();
         self.deletions.begin_listing();
+        self.comparisons.begin_listing();
     }
 
     pub(super) fn record_layout(&mut self, change: &Change<'_>) {
@@ -100,6 +115,7 @@ impl IncrementalSnapshots {
         }
         if self.queue.known.add_streamed_causes(causes) {
             self.store_marks();
+            self.schedule_comparisons(QUIET);
         }
     }
 
@@ -118,6 +134,7 @@ impl IncrementalSnapshots {
             self.cycle.job.discard_plan();
         }
         self.apply_comparisons(captured);
+        self.finish_comparison(captured);
         self.review_deletions(captured);
         self.find_obstacles(captured);
         let now = Instant::now();
@@ -137,19 +154,17 @@ impl IncrementalSnapshots {
         let for_layouts = self.queue.known.has_layouts().then_some(now + QUIET);
         remedies.list_at = remedies.burst.map(|it| it.ends).or(for_layouts);
         self.queue_automatic(captured);
+        self.continue_repairs();
+        self.schedule_comparisons(QUIET);
         self.report();
     }
 
     fn apply_comparisons(&mut self, captured: &CapturedTables) {
         let count = std::mem::take(&mut self.remedies.listed_comparisons);
         for (comparison, reply) in Vec::from_iter(self.remedies.comparisons.drain(..count)) {
-            let tables = captured
-                .tables
-                .iter()
-                .map(|it| (it.origin.oid, captured.version_of(it)));
-            let roots = captured.partitioned.iter().map(|it| (it.oid, it.version()));
-            let checksums = BTreeMap::from_iter(tables.chain(roots));
-            self.queue.known.apply_comparison(&comparison, &checksums);
+            self.queue
+                .known
+                .apply_comparison(&comparison, &captured.checksums());
             let receipt = SnapshotReceipt {
                 marked: self.mark_status().marked_tables,
                 ..SnapshotReceipt::default()
@@ -172,17 +187,12 @@ impl IncrementalSnapshots {
             if table.chunk_key.is_err() || known.lacks_record_key(oid) {
                 self.remedies.keyless.insert(oid);
             }
-            if !is_automatic || !known.has_mark(oid, MarkKind::StaleValues) {
+            if !is_automatic
+                || !(known.has_mark(oid, MarkKind::StaleValues) || known.awaits_comparison(oid))
+            {
                 continue;
             }
-            let obstacle = if self.queue.withheld.contains(&oid) {
-                Some("a mask or filter no longer applies to it".to_owned())
-            } else if self.queue.undecided.contains(&oid) {
-                Some("one of its columns is undecided".to_owned())
-            } else {
-                known.snapshot_obstacle(&self.connector, table)
-            };
-            match obstacle {
+            match self.obstacle(table) {
                 Some(obstacle) => _ = self.remedies.obstacles.insert(oid, obstacle),
                 None => _ = self.remedies.eligible.insert(oid),
             }
@@ -193,6 +203,22 @@ impl IncrementalSnapshots {
             self.queue.end(id, SnapshotPhase::Stopped, None);
             self.checkpoints.is_dirty = true;
         }
+    }
+
+    /// Returns why `table` must get neither an automatic snapshot nor an automatic repair.
+    pub(super) fn obstacle(&self, table: &CapturedTable) -> Option<String> {
+        let oid = table.origin.oid;
+        if self.queue.withheld.contains(&oid) {
+            Some("a mask or filter no longer applies to it".to_owned())
+        } else if self.queue.undecided.contains(&oid) {
+            Some("one of its columns is undecided".to_owned())
+        } else {
+            self.queue.known.snapshot_obstacle(&self.connector, table)
+        }
+    }
+
+    pub(super) fn is_snapshot_due(&self, oid: u32) -> bool {
+        self.remedies.is_eligible(oid) && self.queue.known.needs_snapshot(oid)
     }
 
     pub(super) fn queue_automatic(&mut self, captured: &CapturedTables) {
@@ -215,7 +241,7 @@ impl IncrementalSnapshots {
         let mut automatic = jobs.iter().filter(|it| it.follows_migration).count();
         for table in &captured.tables {
             let oid = table.origin.oid;
-            if !self.remedies.eligible.contains(&oid) || !self.queue.known.needs_snapshot(oid) {
+            if !self.is_snapshot_due(oid) {
                 continue;
             }
             if automatic >= limit {
@@ -330,10 +356,23 @@ impl IncrementalSnapshots {
     pub(super) fn mark_status(&self) -> MarkStatus {
         let known = &self.queue.known;
         let mut marked_tables = Vec::new();
+        let mut pending_comparisons = None;
         if strategy(&self.connector) != MigrationStrategy::Log {
             let queued = self.queue.work.jobs.whole_tables();
-            for (oid, mut table) in known.marked() {
-                if table.has(MarkKind::StaleValues) {
+            pending_comparisons = NonZeroU64::new(self.pending_comparisons());
+            let mut marked = known.marked();
+            // The offset has no mark for these, because an expired record would keep the next comparison from clearing it.
+            let repaired = &self.comparisons.repairs.tables;
+            for (oid, label) in repaired {
+                marked.entry(*oid).or_insert_with(|| {
+                    MarkedTable::new(label.clone(), vec![MarkCause::RowsDiffer])
+                });
+            }
+            for (oid, mut table) in marked {
+                table.awaits_comparison = known.awaits_comparison(oid);
+                if repaired.contains_key(&oid) {
+                    table.awaits_snapshot = true;
+                } else if table.has(MarkKind::StaleValues) {
                     table.no_snapshot = self.remedies.obstacles.get(&oid).cloned();
                     table.awaits_snapshot = self.remedies.eligible.contains(&oid)
                         && (known.needs_snapshot(oid) || queued.contains(&oid));
@@ -351,6 +390,7 @@ impl IncrementalSnapshots {
         marked_tables.sort_by(|one, other| one.table.cmp(&other.table));
         MarkStatus {
             marked_tables,
+            pending_comparisons,
             last_comparison: known.last_comparison.clone(),
             unused_partitions: self.topics.unused_partitions(&self.connector),
         }

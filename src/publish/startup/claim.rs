@@ -110,6 +110,7 @@ impl<'c> SlotWait<'c> {
         self.slot_active_at = Some(Instant::now());
         // After a broken connection, the holder can be this process's own walsender.
         if holder_pid != Some(self.context.walsender.load(Ordering::Relaxed)) {
+            self.context.has_stood_by.store(true, Ordering::Relaxed);
             self.warn_if_unfenced();
         }
         if self.logged_reason.as_ref() == Some(&holder) {
@@ -153,7 +154,7 @@ impl<'c> SlotWait<'c> {
             self.context.unfenced_standby_warning.call_once(|| {
                 let warning = Diagnostic::new("standby without exactly-once delivery")
                     .detail("After a takeover, a process that was frozen or cut off can overwrite newer change \
-                             events with older ones.")
+                             events with older ones. walpost repairs that only some minutes later.")
                     .step(Step::setting("Let Kafka fence such a process", "exactly.once.source.support", "enabled"));
                 warn!(LogCode::StandbyUnfenced, message = warning.as_field());
             });

@@ -61,6 +61,14 @@ impl RunningStream<'_> {
         // A frozen former process may have replaced the tables record, or the topic may have lost it. The
         // offset is stored either way, so a failure does not make the shutdown unclean.
         if flushed.is_ok() && self.pipeline.is_flushed() {
+            if left == 0
+                && self.context.connector.delivery.exactly_once.is_none()
+                && let (Some(snapshots), Some(at)) =
+                    (&mut self.snapshots, self.pipeline.resume_lsn())
+            {
+                snapshots.record_clean_stop(at);
+                drop(Box::pin(self.flush(deadline)).await);
+            }
             let repeating = self.pipeline.repeat_tables_record();
             drop(timeout_at(deadline, repeating).await);
         }

@@ -17,6 +17,7 @@
 //! Kafka can remove records during step 3. Records below the final log start offset are therefore ignored, and the
 //! record of each orphaned key is read again, because compaction may have removed it together with its tombstone.
 
+mod automatic;
 mod before_slot;
 mod cells;
 mod decoder;
@@ -45,19 +46,23 @@ mod waits;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+pub(crate) use automatic::AutomaticFindings;
 pub(crate) use before_slot::find_changes_before_slot;
 #[cfg(feature = "fuzzing")]
 pub(crate) use decoder::check_change_keys;
 use evidence::ComparedRoot;
 use key_shape::RegistryAccess;
 pub(crate) use old_keys::OldKeyDeletion;
+use parking_lot::Mutex;
 use report::TableRefusal;
 pub(crate) use report::{KeyStatus, RefusalCause, Report, TableKey, TableReport};
 use round::{Round, blocking};
 use sizes::SizeLimits;
 pub(crate) use subjects::{SnapshotEffect, Subject};
 use tables::{Inspection, Prepared};
+pub(crate) use tally::MAX_SUSPECTS;
 pub(crate) use units::Selection;
 use units::{ConnectorTables, LeftBehind};
 
@@ -101,6 +106,9 @@ pub(crate) struct Comparison<'w> {
     existing_rows_loss: Option<ExistingRowsLoss>,
     /// The marks that the offset had at the start.
     pub(crate) marked: Vec<MarkedTable>,
+    /// Only the connector's own comparison has such a limit.
+    max_rows: u64,
+    waited: Mutex<Duration>,
 }
 
 impl<'w> Comparison<'w> {
@@ -135,6 +143,8 @@ impl<'w> Comparison<'w> {
             has_same_rules,
             marked: known.marked().into_values().collect(),
             existing_rows_loss: facts.stored_existing_rows_loss(),
+            max_rows: u64::MAX,
+            waited: Mutex::default(),
             mark: facts.possible_losses.map(|mark| mark.id),
         })
     }
@@ -221,6 +231,7 @@ impl<'w> Comparison<'w> {
             partitions: &listing.partitions,
         };
         let scope = all.select(selection)?;
+        self.verify_row_limit(&scope.units)?;
         for label in facts.snapshots.queued_tables() {
             if scope.units.iter().any(|unit| unit.includes(&label)) {
                 return Err(Failure::retriable(format!(

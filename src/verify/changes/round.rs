@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::repair::{Orphan, POISON, Planner};
@@ -19,6 +20,7 @@ use super::units::{Merged, Unit};
 use super::{Comparison, waits};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::config::syntax::key_list::KeyTerms;
 use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
 use crate::records::{record_shape, route_table};
@@ -107,7 +109,11 @@ impl<'a, 'c> Round<'a, 'c> {
             let session = self.comparison.session().await?;
             let slot = ReplicationSlot::of(&session, &self.comparison.connector);
             slot.begin_wait().await?;
-            waits::wait_for_connector(lsn, async || self.delivered(&session).await).await?;
+            let began = Instant::now();
+            let waited =
+                waits::wait_for_connector(lsn, async || self.delivered(&session).await).await;
+            *self.comparison.waited.lock() += began.elapsed();
+            waited?;
             slot.end_wait().await?;
             finish.cancel();
             found = tally(Some(following.await?)).await?;
@@ -121,7 +127,8 @@ impl<'a, 'c> Round<'a, 'c> {
     /// Also returns an LSN after all changes that the rows show.
     async fn read(&mut self) -> Result<(Evidence, Lsn), Failure> {
         let topics = Arc::clone(&self.topics);
-        let history = blocking(move || topics.read_history());
+        let max_records = self.comparison.max_records();
+        let history = blocking(move || topics.read_history(max_records));
         let rows = async {
             let mut scratch = ScratchWriter::create()?;
             let mut lsns = Vec::new();
@@ -300,6 +307,17 @@ impl<'a, 'c> Round<'a, 'c> {
             columns: columns.collect(),
             ..TableReport::default()
         };
+        for plan in table.plans() {
+            let terms = KeyTerms {
+                columns: plan.key.clone(),
+                order: plan.order.clone(),
+                ..KeyTerms::default()
+            };
+            report
+                .repair
+                .key_terms
+                .insert(plan.label.clone(), (plan.oid, terms));
+        }
         if found.suspects.is_empty() {
             return Ok(Some(report));
         }

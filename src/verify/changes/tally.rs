@@ -12,7 +12,7 @@ use crate::common::error::Failure;
 use crate::common::record::FastMap;
 
 /// How many keys with a row, and how many without one, a comparison keeps in memory.
-pub(super) const MAX_SUSPECTS: usize = 100_000;
+pub(crate) const MAX_SUSPECTS: usize = 100_000;
 
 /// What has been read, apart from the records that arrived meanwhile.
 pub(super) struct Evidence {

@@ -52,7 +52,10 @@ pub(super) struct RecordKey<'a> {
 
 impl Topics {
     /// The records from before the comparison.
-    pub(super) fn read_history(&self) -> Result<(Scratch, Vec<ScannedPartition>), Failure> {
+    pub(super) fn read_history(
+        &self,
+        max_records: u64,
+    ) -> Result<(Scratch, Vec<ScannedPartition>), Failure> {
         let mut ends = vec![BTreeMap::new(); self.names.len()];
         for ((topic, partition), end) in &self.ends {
             if let Some((table, _)) = self.formats.get(topic) {
@@ -65,7 +68,16 @@ impl Topics {
                 .is_some_and(|end| offset < *end)
         };
         let mut scratch = ScratchWriter::create()?;
-        let partitions = self.scan(&ScanStart::Earliest, is_earlier, |it, _| scratch.push(it))?;
+        let mut records = 0;
+        let partitions = self.scan(&ScanStart::Earliest, is_earlier, |entry, _| {
+            records += 1;
+            if records > max_records {
+                return Err(Failure::config(
+                    "its topic has over ten times as many records as migration.snapshot.max.rows",
+                ));
+            }
+            scratch.push(entry)
+        })?;
         Ok((scratch.finish()?, partitions))
     }
 

@@ -28,6 +28,8 @@ pub(crate) enum Selection {
     Matching(SnapshotRequest),
     /// By the labels of an earlier report.
     Named(BTreeSet<String>),
+    /// A partitioned table stands for its partitions.
+    Oids(BTreeSet<u32>),
 }
 
 /// The rows that are compared with one topic: those of a table, or of all partitions that are merged into it.
@@ -152,6 +154,13 @@ impl<'c> ConnectorTables<'c> {
                 let is_gone = |name: &&String| !found.contains(name.as_str());
                 unpublished = labels.iter().filter(is_gone).cloned().collect();
                 roots.clear();
+            }
+            Selection::Oids(oids) => {
+                roots.retain(|root| oids.contains(&root.oid));
+                let mut oids = oids.clone();
+                oids.extend(roots.iter().flat_map(|root| root.leaves.keys()));
+                units.retain(|unit| unit.tables().any(|table| oids.contains(&table.origin.oid)));
+                unpublished.clear();
             }
         }
         Ok(Scope {

@@ -63,8 +63,8 @@ use crate::source::{
     Catalog, ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
 };
 pub(crate) use background::{
-    FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest, begin_with_snapshot,
-    begin_with_stream, explain_unverified, requirements,
+    DUTY_CYCLE, FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest,
+    begin_with_snapshot, begin_with_stream, explain_unverified, requirements,
 };
 pub(crate) use before_slot::{find_rows_before_slot, leave_out_slot_rows};
 pub(crate) use computed::{sample_routing_values, sample_versions};

@@ -58,8 +58,13 @@ impl Verification {
         }
         let last = figures.change_events.marks.last_comparison.as_ref();
         if figures.has_change_events() || last.is_some() {
+            let mut remarks = Vec::from_iter(last.map(|last| comparison_text(last) + "."));
+            if let Some(tables) = figures.change_events.marks.pending_comparisons {
+                let tables = many(tables.get(), "table");
+                remarks.push(format!("An automatic comparison of {tables} is pending."));
+            }
             return Some(Self {
-                remarks: Vec::from_iter(last.map(|last| comparison_text(last) + ".")),
+                remarks,
                 ..Self::new(VerificationState::OnRequest, "compared on request")
             });
         }

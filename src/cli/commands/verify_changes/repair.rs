@@ -6,12 +6,11 @@ use hyper::StatusCode;
 use serde::de::DeserializeOwned;
 
 use crate::cli::commands::connector_api::{Answer, ConnectorApi, TableSelection};
-use crate::cli::commands::snapshot_keys::batches;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
 use crate::common::log::progress;
 use crate::common::text::escape_line;
-use crate::config::syntax::key_list::{DEFAULT_MAX_DELETES, ListedKey};
+use crate::config::syntax::key_list::{DEFAULT_MAX_DELETES, ListedKey, batches};
 use crate::config::table_expression;
 use crate::observability::SnapshotPhase;
 use crate::verify::changes::{Comparison, KeyStatus, Report, Selection, TableKey, TableReport};

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::known::all_types::AllTypes;
+use super::known::doubts::Doubts;
 use super::known::entry::{Membership, Unprobed};
 use super::known::facts::ColumnMark;
 use super::known::tally::UpdateTally;
@@ -65,6 +66,8 @@ struct Encoded {
     moved: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     all_types: Option<AllTypes>,
+    #[serde(default, skip_serializing_if = "Doubts::is_empty")]
+    doubts: Doubts,
 }
 
 impl KnownTables {
@@ -90,6 +93,7 @@ impl KnownTables {
             published: (!self.lacks_names).then(|| Published::from(&self.published)),
             migrations: Some(Migrations::of(self)),
             all_types: self.all_types.clone(),
+            doubts: self.doubts.to_stored(),
             column_history: column_history::pack(self),
             publication_updates: self.tally.as_ref().map(EncodedTally::from),
             detached: self.detached.clone(),
@@ -131,6 +135,7 @@ impl KnownTables {
             known.entry(oid).attached_before = Some(lsn);
         }
         known.all_types = encoded.all_types;
+        known.doubts = encoded.doubts;
         known.tally = encoded.publication_updates.map(UpdateTally::from);
         known.detached = encoded.detached;
         known.released = ReleasedNames {

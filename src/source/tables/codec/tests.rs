@@ -40,6 +40,7 @@ fn the_encoding_has_its_released_value() {
     };
     state.entry(OID).definition = Some(table);
     state.raise(OID, MarkCause::KeyChanged, 50);
+    state.doubts.end(OID);
     state.add_mark(OID).has_snapshot_begun = true;
     state.types.insert(6, TypeFact { count: 2, hash: 3 });
     state.layouts.push(Layout {
@@ -74,6 +75,7 @@ fn a_thousand_marked_tables_without_a_common_column_stay_small() {
         for cause in MarkCause::ALL {
             state.raise(oid, cause, u64::from(oid) << 10);
         }
+        state.doubts.end(oid);
     }
     let text = json!(Migrations::of(&state)).to_string();
     assert!(text.len() < 90_000, "{}", text.len());

@@ -17,7 +17,7 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn of_table(cause: MarkCause) -> Self {
+    pub(crate) fn of_table(cause: MarkCause) -> Self {
         Self {
             cause,
             column: None,

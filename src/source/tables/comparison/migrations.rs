@@ -12,7 +12,7 @@ use crate::source::catalog::TableName;
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::destination::Redirection;
 use crate::source::tables::known::entry::TableEntry;
-use crate::source::tables::known::facts::{Layout, TypeFact, name_hash};
+use crate::source::tables::known::facts::{Layout, StoredTable, TypeFact, name_hash};
 use crate::source::tables::known::key_history::KeyHistory;
 use crate::source::tables::known::published::NameHolder;
 use crate::source::tables::listing::{CapturedTable, CapturedTables, Origin};
@@ -91,6 +91,7 @@ pub(super) fn compare(
     findings.detached = now.record_detached(before, captured);
     now.published.update(captured);
     forget_former(now, captured);
+    now.prune_doubts();
     findings
 }
 
@@ -107,6 +108,7 @@ fn carry_over(before: &KnownTables, now: &mut KnownTables) {
     now.published = before.published.clone();
     now.moved.clone_from(&before.moved);
     now.last_comparison = before.last_comparison.clone();
+    now.doubts = before.doubts.clone();
 }
 
 /// The state that a listing is compared with, indexed for the lookups of each table.
@@ -174,6 +176,9 @@ impl<'k> Baseline<'k> {
         } else if let Some(mark) = self.before.entries.get(&oid).and_then(|it| it.column_mark) {
             findings.extend(listed.changes_since_release(mark));
         }
+        if self.has_new_file(table, earlier) {
+            now.doubts.add(oid);
+        }
         let mut stored = listed.to_stored(earlier);
         // A key column's new type replaces the constraint too, also if it only widens a `varchar`.
         let has_same_key = findings
@@ -200,7 +205,7 @@ impl<'k> Baseline<'k> {
         }
         self.follow_settings(connector, table, now, &mut findings);
         // The migration may have replaced a hidden column with one that no rule names.
-        if earlier.is_some_and(|it| it.hides_columns) && now.has_mark(oid, MarkKind::StaleValues) {
+        if earlier.is_some_and(|it| it.hides_columns) && now.may_have_stale_values(oid) {
             now.entry(oid)
                 .definition
                 .get_or_insert_default()
@@ -208,6 +213,22 @@ impl<'k> Baseline<'k> {
         }
         now.follow_columns(table, earlier, key);
         findings
+    }
+
+    /// Whether `table` or one of its partitions has got another data file since its `earlier` definition, or since it
+    /// was created after the last listing.
+    fn has_new_file(&self, table: &CapturedTable, earlier: Option<&StoredTable>) -> bool {
+        let Some(scope) = self.before.scope else {
+            return false;
+        };
+        let history = earlier.and_then(|stored| stored.history.as_ref());
+        table.definition.stamps.files.iter().any(|(oid, file)| {
+            match history.and_then(|history| history.stamps.files.get(oid)) {
+                Some(before) => file.number != before.number,
+                None => *oid > scope.newest_oid && file.number != *oid,
+            }
+        }) || (history.is_none()
+            && earlier.is_some_and(|stored| stored.file != table.definition.file))
     }
 
     /// Marks `table` if a setting has changed its key, its topic or which of its changes are dropped. The other marks and

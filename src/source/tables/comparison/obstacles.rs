@@ -44,7 +44,7 @@ impl KnownTables {
     ) -> Option<String> {
         let oid = table.origin.oid;
         let definition = &table.definition;
-        let rows = definition.live_rows.max(table.estimated_rows.unwrap_or(0));
+        let rows = table.row_count();
         let is_guarded = connector.routing.columns.mismatch.fails;
         let unreviewed: Vec<u16> = self.unreviewed_columns(oid).collect();
         let reason = if !is_guarded && self.definition(oid).is_some_and(|it| it.hides_columns) {

@@ -9,7 +9,7 @@
 //! - A comparison brings a checksum of the definition that it began with, and the LSN of that time. The first
 //!   must match a new listing, and the second must follow each cause that the stream has shown.
 //!
-//! Only the stream shows a truncate. A table's new file proves nothing, because `VACUUM FULL` creates one too.
+//! A table's new file proves no truncate, because `VACUUM FULL` creates one too. It only raises a [doubt](super::doubts).
 
 use std::collections::BTreeMap;
 
@@ -60,6 +60,10 @@ impl KnownTables {
         cause: MarkCause,
         lsn: u64,
     ) -> bool {
+        if !matches!(cause.kind(), MarkKind::DeletedRows | MarkKind::Unknown) {
+            self.doubts.newly_marked.insert(oid);
+            self.doubts.renew(oid);
+        }
         let mark = self.add_mark(oid);
         mark.lsn = mark.lsn.max(lsn);
         if is_stale_by_migration(cause) {
@@ -242,6 +246,13 @@ impl KnownTables {
     }
 
     pub(crate) fn dismiss(&mut self, is_dismissed: impl Fn(u32) -> bool) {
+        let marked: Vec<u32> = self
+            .parts(|entry| entry.mark.as_ref())
+            .map(|(oid, _)| oid)
+            .collect();
+        for oid in marked.into_iter().filter(|oid| is_dismissed(*oid)) {
+            self.keep_differences(oid);
+        }
         self.remove_marks(&is_dismissed);
         self.layouts.retain(|it| !is_dismissed(it.oid));
     }
@@ -256,15 +267,7 @@ impl KnownTables {
         for (oid, table) in self.published.labels() {
             let causes = Vec::from_iter(self.causes(oid));
             if !causes.is_empty() && self.has_remedy(oid) {
-                let table = MarkedTable {
-                    table,
-                    causes,
-                    no_snapshot: None,
-                    awaits_snapshot: false,
-                    no_repair: None,
-                    has_column_list: false,
-                };
-                marked.insert(oid, table);
+                marked.insert(oid, MarkedTable::new(table, causes));
             }
         }
         marked

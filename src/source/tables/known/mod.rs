@@ -3,6 +3,7 @@
 pub(super) mod all_types;
 pub(super) mod column_history;
 pub(super) mod destination;
+pub(super) mod doubts;
 pub(super) mod entry;
 pub(super) mod facts;
 pub(super) mod key_history;
@@ -25,6 +26,7 @@ use crate::observability::{LastComparison, MarkCause};
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
 use crate::source::catalog::PublicationRows;
 use all_types::AllTypes;
+use doubts::Doubts;
 use entry::{Membership, TableEntry, Unprobed, hash_of_lists};
 use facts::{StoredTable, TypeFact};
 use layouts::Layouts;
@@ -73,6 +75,7 @@ pub(crate) struct KnownTables {
     /// The column layouts from the stream that wait for the next listing, oldest first.
     pub(super) layouts: Layouts,
     pub(crate) last_comparison: Option<LastComparison>,
+    pub(crate) doubts: Doubts,
 }
 
 /// Which tables a listing has considered.

@@ -55,5 +55,6 @@ impl KnownTables {
         }
         // Whether the table hid a column before its migration is unknown here, so no automatic snapshot may follow.
         self.note_queued_snapshot(oid);
+        self.doubts.end(oid);
     }
 }

@@ -68,42 +68,65 @@ impl KnownTables {
         checksums: &BTreeMap<u32, u32>,
     ) {
         for result in &comparison.tables {
-            let version = result.version;
-            let oid = version.oid;
-            let Some(checksum) = checksums.get(&oid) else {
-                continue;
-            };
-            let may_lack_rows = self.may_lack_rows(oid);
-            let mark = self.mark(oid);
-            // A file with other settings has looked at another topic, or for other keys.
-            let has_same_settings = version
-                .destination
-                .zip(self.destination(oid))
-                .is_none_or(|(compared, stored)| compared == stored.current);
-            if has_same_settings
-                && *checksum == version.checksum
-                && mark.is_some_and(|it| it.lsn <= version.lsn)
-            {
-                self.clear(oid, |kind| result.evidence(kind) == Evidence::Absent);
-            }
-            // A table must have a mark while it is known to differ.
-            for cause in [MarkCause::RowsDiffer, MarkCause::OrphansFound] {
-                let is_found = result.evidence(cause.kind()) == Evidence::Found;
-                if is_found && (comparison.is_repair || !self.has_mark(oid, cause.kind())) {
-                    self.raise(oid, cause, version.lsn);
-                }
-            }
-            // That the topic has no leftover rows does not show that it has all rows.
-            if may_lack_rows && result.stale_values != Evidence::Absent && !self.may_lack_rows(oid)
-            {
-                let is_snapshot_due = self.needs_snapshot(oid);
-                self.raise(oid, MarkCause::RowsUnsent, version.lsn);
-                // A comparison starts no automatic snapshot.
-                if !is_snapshot_due {
-                    self.note_queued_snapshot(oid);
-                }
-            }
+            self.apply_result(result, comparison.is_repair, checksums);
         }
         self.last_comparison = Some(comparison.summary.clone());
+    }
+
+    /// [`Self::apply_comparison`] for one table. Returns the causes that say what it has newly found.
+    pub(crate) fn apply_result(
+        &mut self,
+        result: &TableResult,
+        is_repair: bool,
+        checksums: &BTreeMap<u32, u32>,
+    ) -> Vec<MarkCause> {
+        let version = result.version;
+        let oid = version.oid;
+        let mut found = Vec::new();
+        let Some(checksum) = checksums.get(&oid) else {
+            return found;
+        };
+        let may_lack_rows = self.may_lack_rows(oid);
+        let was_newly_marked = self.is_marked(oid) && self.doubts.newly_marked.contains(&oid);
+        // A file with other settings has looked at another topic, or for other keys.
+        let has_same_settings = version
+            .destination
+            .zip(self.destination(oid))
+            .is_none_or(|(compared, stored)| compared == stored.current);
+        if has_same_settings
+            && *checksum == version.checksum
+            && self.mark(oid).is_none_or(|mark| mark.lsn <= version.lsn)
+        {
+            self.clear(oid, |kind| result.evidence(kind) == Evidence::Absent);
+            if result.leftover_rows == Evidence::Absent {
+                self.doubts.kept_rows.remove(&oid);
+            }
+            if result.stale_values == Evidence::Absent {
+                self.doubts.kept_values.remove(&oid);
+            }
+        }
+        // A table must have a mark while it is known to differ.
+        for cause in [MarkCause::RowsDiffer, MarkCause::OrphansFound] {
+            if result.evidence(cause.kind()) == Evidence::Found
+                && (is_repair || !self.has_mark(oid, cause.kind()))
+                && self.raise(oid, cause, version.lsn)
+            {
+                found.push(cause);
+            }
+        }
+        // That the topic has no leftover rows does not show that it has all rows.
+        if may_lack_rows && result.stale_values != Evidence::Absent && !self.may_lack_rows(oid) {
+            let is_snapshot_due = self.needs_snapshot(oid);
+            self.raise(oid, MarkCause::RowsUnsent, version.lsn);
+            // A comparison starts no automatic snapshot.
+            if !is_snapshot_due {
+                self.note_queued_snapshot(oid);
+            }
+        }
+        // Nor does it call for another comparison.
+        if !was_newly_marked {
+            self.doubts.newly_marked.remove(&oid);
+        }
+        found
     }
 }

@@ -64,6 +64,13 @@ impl CapturedTable {
         self.partitions.iter().chain([&self.origin])
     }
 
+    /// The greater of the server's two estimates.
+    pub(crate) fn row_count(&self) -> u64 {
+        self.definition
+            .live_rows
+            .max(self.estimated_rows.unwrap_or(0))
+    }
+
     pub(crate) fn has_column_list(&self) -> bool {
         self.exposure.has_column_list
     }

@@ -1,11 +1,26 @@
 //! Checksums by which the connector recognizes that a table is as a comparison has found it. They are not stored.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
 
 use super::{CapturedTable, CapturedTables, PartitionedTable};
 use crate::common::hash::fnv1a;
 
 impl CapturedTables {
+    /// Returns the version of each table and partitioned table, by OID.
+    pub(crate) fn checksums(&self) -> BTreeMap<u32, u32> {
+        let tables = self
+            .tables
+            .iter()
+            .map(|table| (table.origin.oid, self.version_of(table)));
+        let roots = self
+            .partitioned
+            .iter()
+            .map(|root| (root.oid, root.version()));
+        tables.chain(roots).collect()
+    }
+
     /// Changes with each migration that marks the table.
     pub(crate) fn version_of(&self, table: &CapturedTable) -> u32 {
         let definition = &table.definition;

@@ -80,7 +80,7 @@ use window::Moment;
 
 /// After work that grows with the size of the tables or topics, verification pauses for this many times as
 /// long.
-const DUTY_CYCLE: u32 = 100;
+pub(crate) const DUTY_CYCLE: u32 = 100;
 
 /// Verification pauses for this many times the duration of a search, where only a search shows that an event
 /// is no longer missing: on a compacted topic, or if there are too many missing events to remember.
