@@ -94,8 +94,17 @@ pub(crate) fn producer_options(
     connector: &SourceConnector,
     batch_size: BatchSize,
 ) -> ProducerOptions {
+    let mut delivery = connector.delivery.clone();
+    // A truncate has no key, and any table's topic can get one.
+    if connector.publishes_truncates()
+        && let Some(creation) = &mut delivery.topic_creation
+    {
+        for group in &mut creation.groups {
+            group.leave_out_compaction();
+        }
+    }
     ProducerOptions {
-        delivery: connector.delivery.clone(),
+        delivery,
         admin: worker.client.clone(),
         batch_size,
         client_id: format!("connector-producer-{}-0", connector.name),

@@ -199,13 +199,8 @@ impl Topics {
         connector: &SourceConnector,
     ) -> Result<Option<Diagnostic>, Failure> {
         const ATTEMPT: &str = "look for compacted topics, which reject truncates";
-        let routing = &connector.routing;
         let producer = &connector.delivery.producer;
-        let unwraps = routing
-            .transforms
-            .iter()
-            .any(|it| matches!(it.kind, TransformKind::Change(ChangeTransform::Unwrap(_))));
-        if connector.change_events.is_none() || !routing.truncate_events || unwraps {
+        if !connector.publishes_truncates() {
             return Ok(None);
         }
         let topics: Vec<String> = self.leaders.keys().cloned().collect();

@@ -67,6 +67,22 @@ pub(crate) struct TopicGroup {
     pub(crate) settings: BTreeMap<String, String>,
 }
 
+impl TopicGroup {
+    /// Changes the settings for a topic that gets records without a key, which a compacted topic rejects. If only
+    /// compaction was to remove records, none expires. Returns whether the group had compaction.
+    pub(crate) fn leave_out_compaction(&mut self) -> bool {
+        let policy = self.settings.get_mut("cleanup.policy");
+        let Some(policy) = policy.filter(|policy| policy.contains("compact")) else {
+            return false;
+        };
+        if !std::mem::replace(policy, "delete".to_owned()).contains("delete") {
+            self.settings
+                .insert("retention.ms".to_owned(), "-1".to_owned());
+        }
+        true
+    }
+}
+
 /// `errors.*`.
 #[derive(Debug, Clone)]
 pub(crate) struct ErrorPolicy {

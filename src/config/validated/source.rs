@@ -8,7 +8,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
-use crate::config::{ChangeEvents, NamedEntries, RecoveryOptions, SnapshotMethod};
+use crate::config::{ChangeEvents, ChangeTransform, NamedEntries, RecoveryOptions, SnapshotMethod};
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
@@ -75,6 +75,17 @@ pub(crate) struct Provenance {
 }
 
 impl SourceConnector {
+    /// Whether a truncate becomes a record. `ExtractNewRecordState` drops it.
+    pub(crate) fn publishes_truncates(&self) -> bool {
+        let unwraps = self.routing.transforms.iter().any(|transform| {
+            matches!(
+                transform.kind,
+                TransformKind::Change(ChangeTransform::Unwrap(_))
+            )
+        });
+        self.change_events.is_some() && self.routing.truncate_events && !unwraps
+    }
+
     /// The same connector with only this server to go to.
     #[must_use]
     pub(crate) fn at(&self, host: &Host) -> Self {

@@ -72,6 +72,8 @@ pub(super) struct Topics {
     listing: Option<(Leaders, Instant)>,
     listing_used_at: Instant,
     creation: Option<TopicCreation>,
+    /// The topics that are known to get records without a key, and so are not created as compacted.
+    pub(super) keyless: BTreeSet<String>,
     admin_properties: KafkaProperties,
     lookup_settings: Settings,
     /// The admin client, with the time of its last use.
@@ -96,6 +98,7 @@ impl Topics {
             listing: None,
             listing_used_at: Instant::now(),
             creation,
+            keyless: BTreeSet::new(),
             admin_properties,
             lookup_settings: lookup_settings(settings),
             admin: None,
@@ -231,11 +234,17 @@ impl Topics {
         let found = match found? {
             Some(leaders) => leaders,
             None => {
-                let Some(group) = creation_group(self.creation.as_ref(), topic)? else {
+                let Some(mut group) = creation_group(self.creation.as_ref(), topic)? else {
                     let attempt = format!("produce to topic {topic:?}");
                     let step = producer.tools.create_topic("Create the topic", topic);
                     return Err(failed_with(&attempt, Code::UnknownTopic).step(step));
                 };
+                if self.keyless.contains(topic) && group.leave_out_compaction() {
+                    tracing::info!(
+                        topic,
+                        "the topic gets records without a key, so it is not compacted"
+                    );
+                }
                 self.create(topic, &group).await?;
                 find(CREATION_TIMEOUT).await?.ok_or_else(|| {
                     Failure::retriable(format!("create topic {topic:?}: it has not appeared yet"))

@@ -51,6 +51,9 @@ impl Producer {
     /// # Errors
     /// As [`Producer::prepare`].
     pub(crate) async fn prepare_for(&mut self, record: &Record<'_>) -> Result<(), Failure> {
+        if record.key.is_none() && !self.has_found(&record.topic) {
+            self.expect_keyless([record.topic.to_string()]);
+        }
         self.prepare(&record.topic).await?;
         // The first result may come from a listing that predates the record's partition.
         if record.partition.is_some_and(|partition| {
@@ -79,6 +82,11 @@ impl Producer {
 
     pub(crate) fn has_found(&self, topic: &str) -> bool {
         self.topics.partitions(topic).is_some()
+    }
+
+    /// Keeps these topics from being created as compacted.
+    pub(crate) fn expect_keyless(&mut self, topics: impl IntoIterator<Item = String>) {
+        self.topics.keyless.extend(topics);
     }
 
     /// Creates the missing ones of topics that will soon get records. Each must still be prepared. Cancel-safe.

@@ -23,7 +23,7 @@ use crate::publish::incremental::{
     automatic_tables, detached_partitions, forget_tables, plan_load, stored_listing,
 };
 use crate::publish::pipeline::{EventSource, OffsetProgress};
-use crate::records::{fixed_change_topic, is_topic, route_table};
+use crate::records::{fixed_change_topic, is_topic, may_supply_keys, route_table};
 use crate::source::catalog::{Catalog, Table};
 use crate::source::row::{Details, Event};
 use crate::source::{
@@ -89,7 +89,16 @@ pub(super) async fn take(
     }
     let mut deferred = Vec::new();
     let taken = if connector.change_events.is_some() {
-        let topics = topics_of_rows(&ready.session, connector, &rows).await;
+        let keyless = topics_of(
+            connector,
+            rows.tables().filter(|table| table.change_key().is_none()),
+        );
+        let mut topics = topics_of_rows(&ready.session, connector, &rows).await;
+        // Such a topic is created at its first record, which shows whether the file supplies a key.
+        topics.retain(|topic| !keyless.contains(topic));
+        if !may_supply_keys(connector) {
+            ready.pipeline.sender.producer.expect_keyless(keyless);
+        }
         context.telemetry.snapshot_advanced();
         let creation = ready.pipeline.sender.expect_topics(topics);
         let stop = &context.control.stop;
@@ -139,8 +148,18 @@ async fn topics_of_rows(
     // The sizes may be waiting for a migration, and each topic is prepared at its first record anyway.
     let storage = storage.await.unwrap_or_default();
     let has_pages = |part: &Table| storage.get(&part.oid).is_some_and(|it| it.bytes > 0);
-    rows.tables()
-        .filter(|table| table.with_partitions().any(has_pages))
+    topics_of(
+        connector,
+        rows.tables()
+            .filter(|table| table.with_partitions().any(has_pages)),
+    )
+}
+
+fn topics_of<'t>(
+    connector: &SourceConnector,
+    tables: impl Iterator<Item = &'t Table>,
+) -> BTreeSet<String> {
+    tables
         .filter(|table| is_change_table(connector, route_table, &table.name))
         .filter_map(|table| fixed_change_topic(connector, &table.name.0, &table.name.1))
         .filter(|topic| is_topic(topic))

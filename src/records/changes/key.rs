@@ -34,6 +34,18 @@ pub(in crate::records) fn with_record_key(
     facts
 }
 
+/// Whether the records of a table without a key may have one.
+pub(crate) fn may_supply_keys(connector: &SourceConnector) -> bool {
+    let options = connector.change_events.as_ref();
+    options.is_some_and(|options| !options.key_columns.is_empty())
+        || connector.routing.transforms.iter().any(|transform| {
+            matches!(
+                transform.kind,
+                TransformKind::Change(ChangeTransform::ValueToKey(_))
+            )
+        })
+}
+
 /// Whether no record keeps the key of its table.
 pub(crate) fn replaces_keys(connector: &SourceConnector) -> bool {
     connector.routing.transforms.iter().any(|transform| {

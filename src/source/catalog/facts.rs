@@ -168,22 +168,20 @@ struct Origin<'r> {
 
 impl Origin<'_> {
     fn key(&self) -> Option<&Key> {
-        let mut keys = self.table.keys.iter().filter(|key| !key.has(""));
         if self.change_events.is_some() {
-            keys.min_by_key(|key| (!key.is_primary, key.name.clone()))
-        } else {
-            keys.find(|key| !key.is_partial)
+            return self.table.change_key();
         }
+        self.table
+            .keys
+            .iter()
+            .find(|key| !key.has("") && !key.is_partial)
     }
 
     fn key_columns(&self) -> Vec<&String> {
-        match self.key() {
-            Some(key) if self.change_events.is_some() && !key.is_primary => {
-                key.columns.iter().collect()
-            }
-            Some(key) => key.key_columns().collect(),
-            None => Vec::new(),
+        if self.change_events.is_some() {
+            return self.table.change_key_columns();
         }
+        self.key().into_iter().flat_map(Key::key_columns).collect()
     }
 
     /// A replacement says nothing of the index that the relation had.

@@ -199,6 +199,21 @@ impl Table {
         self.leaves().filter(is_taken).collect()
     }
 
+    /// The index that gives change events their key, unless `message.key.columns` does.
+    pub(crate) fn change_key(&self) -> Option<&Key> {
+        let keys = self.keys.iter().filter(|key| !key.has(""));
+        keys.min_by_key(|key| (!key.is_primary, &key.name))
+    }
+
+    /// The columns of that key. Those of `INCLUDE` count, except in a primary key.
+    pub(crate) fn change_key_columns(&self) -> Vec<&String> {
+        match self.change_key() {
+            Some(key) if key.is_primary => key.key_columns().collect(),
+            Some(key) => key.columns.iter().collect(),
+            None => Vec::new(),
+        }
+    }
+
     /// The index that a replica identity setting chooses.
     pub(crate) fn identity_key(&self, setting: char) -> Option<&Key> {
         let is_chosen =

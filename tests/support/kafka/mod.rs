@@ -430,6 +430,16 @@ impl Kafka {
         });
     }
 
+    /// Waits until `topic` has this value for the setting `name`.
+    pub(crate) fn wait_setting(&self, topic: &str, name: &str, value: &str) {
+        wait::until(&format!("{topic} has {name}={value}"), wait::SOON, || {
+            self.config_matches(topic, &AdminOptions::new(), |config| {
+                config.get(name).and_then(|entry| entry.value.as_deref()) == Some(value)
+            })
+            .unwrap_or(false)
+        });
+    }
+
     /// Waits until partition 0 of `topic` has this many replicas, and the topic this `min.insync.replicas`.
     pub(crate) fn wait_replication(&self, topic: &str, replicas: usize, min_in_sync: &str) {
         let what = format!("{topic} has {replicas} replicas and a minimum of {min_in_sync}");
