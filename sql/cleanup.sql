@@ -274,5 +274,30 @@ BEGIN
 END
 $$;
 
+-- The cleanup belongs to the owner of the outbox, also if an administrator installs it. Otherwise that
+-- owner could not run this file again, and the SECURITY DEFINER routines would run as the administrator.
+DO $$
+DECLARE
+    home   regnamespace := relnamespace FROM pg_class WHERE oid = 'outbox'::regclass;
+    keeper regrole := relowner FROM pg_class WHERE oid = 'outbox'::regclass;
+    object text;
+BEGIN
+    SET LOCAL lock_timeout = '500ms';
+    FOR object IN
+        SELECT 'TABLE ' || oid::regclass FROM pg_class
+        WHERE relnamespace = home AND relname = 'walpost_cleanup' AND relowner <> keeper
+        UNION ALL SELECT 'ROUTINE ' || oid::regprocedure FROM pg_proc
+        WHERE pronamespace = quote_ident(current_schema())::regnamespace AND proowner <> keeper
+          AND proname IN ('outbox_record_cutoff', 'outbox_record_deletes', 'outbox_delete_older_than',
+                          'outbox_drop_partitions_older_than')
+    LOOP
+        EXECUTE format('ALTER %s OWNER TO %s', object, keeper);
+    END LOOP;
+EXCEPTION WHEN insufficient_privilege THEN
+    -- The cleanup also works without this.
+    NULL;
+END
+$$;
+
 END
 $install$;

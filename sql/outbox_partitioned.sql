@@ -202,6 +202,16 @@ BEGIN
                         day,
                         day + 1
                     );
+                    -- Only its owner can drop a partition, and this job may run as an administrator.
+                    BEGIN
+                        EXECUTE format(
+                            'ALTER TABLE %I OWNER TO %s',
+                            'outbox_' || to_char(day, 'YYYYMMDD'),
+                            (SELECT relowner::regrole FROM pg_class WHERE oid = 'outbox'::regclass)
+                        );
+                    EXCEPTION WHEN insufficient_privilege THEN
+                        NULL;
+                    END;
                 END LOOP;
                 ALTER TABLE outbox_default DROP CONSTRAINT outbox_new_days;
             END IF;

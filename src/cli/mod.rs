@@ -723,6 +723,7 @@ mod tests {
         for line in [
             "walpost",
             "walpost init --cleanup 7",
+            "walpost init --owner app --change-events --table t",
             "walpost init --cleanup 7d --change-events --table t",
             "walpost offsets set a.json 12",
             "walpost offsets set a.json t:0",

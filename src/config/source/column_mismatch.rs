@@ -20,7 +20,7 @@ pub(crate) struct ColumnMismatch {
 
 impl ColumnMismatch {
     pub(crate) const STRATEGY: &str = "column.rule.mismatch.strategy";
-    const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
+    pub(crate) const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
     pub(crate) const ABSENT_LIST: &str = "column.rule.absent.list";
 
     /// The start of the error.

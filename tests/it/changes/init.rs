@@ -56,6 +56,10 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
         written.contains(r#""database.user": "walpost""#),
         "{written}"
     );
+    assert!(
+        written.contains(r#""snapshot.mode": "when_needed""#),
+        "{written}"
+    );
     let topics = ["public.orders", "Sales.Items"].map(|it| format!("{}.changes.{it}", scene.name));
     let mut walpost = start(&scene);
     scene.sql(
@@ -67,6 +71,9 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
         "r1 u1 d1 -1"
     );
     assert_eq!(summary(scene.follow(&[&topics[1]]).at_least(1)), "c7");
+    scene
+        .kafka
+        .wait_setting(&topics[0], "cleanup.policy", "compact");
     walpost.stop();
 
     init(&scene, &with(&["--install", "--force"])).expect(0);
@@ -78,11 +85,9 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
         .expect(2)
         .says(&["\"older\" exists"]);
     fs::remove_file(file(&scene)).unwrap();
-    init(&scene, &other).expect(0).says(&[
-        ".changes_2.SCHEMA",
-        "topic.creation.default.cleanup.policy=compact",
-        "docs/change-events-consumers.md",
-    ]);
+    init(&scene, &other)
+        .expect(0)
+        .says(&[".changes_2.SCHEMA", "docs/change-events-consumers.md"]);
     // A child is listed, because it needs a topic of its own.
     scene.sql("alter table child add primary key (id)");
     let family = ["--change-events", "--table", "parent", "--yes", "--force"];
@@ -99,7 +104,8 @@ fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
         "create domain label as text; create domain positions as int2vector;
          create table orders (id int primary key, total numeric(10,2), state text default 'new',
            created timestamptz default now(), due timestamp, day date, wait interval, owner name,
-           label label default 'none', at pg_lsn, types oidvector, positions positions, lists oidvector[])",
+           label label default 'none', at pg_lsn, types oidvector, positions positions, lists oidvector[],
+           password_digest text default 'hidden')",
     );
     let insert = |id| {
         format!(
@@ -112,7 +118,8 @@ fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
         &scene,
         &["--change-events", "--table", "orders", "--install"],
     )
-    .expect(0);
+    .expect(0)
+    .says(&["excludes the columns public.orders.password_digest"]);
     let mut walpost = start(&scene).allowing_any_warning();
     scene.sql("select pg_logical_emit_message(true, 'another tool', 'x')");
     scene.sql(&insert(2));

@@ -11,6 +11,7 @@ mod hidden_guard;
 mod include_list;
 mod incremental;
 mod init;
+mod init_selection;
 mod migrations;
 mod moved;
 mod names;

@@ -1,6 +1,7 @@
 //! `walpost init --cleanup`, and the schedules that it and the manual print.
 
 use super::init::{PASSWORD, file, fresh, init, url};
+use super::init_owner::{assert_owns_all, database_of_app};
 use crate::manual::read;
 use crate::support::command::run;
 use crate::support::plain::plain;
@@ -112,8 +113,12 @@ fn an_owner_who_is_no_superuser_can_schedule_the_job_with_pg_cron() {
 
 #[test]
 fn a_new_outbox_gets_a_cleanup_that_its_role_cannot_run() {
-    let mut scene = fresh();
-    let first = init(&scene, &INSTALL).expect(0).stdout;
+    let mut scene = database_of_app();
+    let done = init(&scene, &INSTALL).expect(0);
+    let first = done
+        .says(&["role app owns the outbox", "postgresql://app@"])
+        .stdout;
+    assert_owns_all(&mut scene, "app");
     assert_both_schedules_clean(&mut scene, "outbox", &first);
     let may_delete = "select has_table_privilege('walpost', 'outbox', 'DELETE')::int::bigint";
     assert_eq!(scene.number(may_delete), Some(0));

@@ -10,6 +10,7 @@ mod init_cut_over;
 pub(crate) mod init_for;
 mod init_for_hidden;
 mod init_managed;
+mod init_owner;
 mod init_pasted;
 mod init_polled;
 mod init_start_over;

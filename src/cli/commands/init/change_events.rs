@@ -1,28 +1,26 @@
 //! `walpost init --change-events`: a connector file for the change events of named tables and schemas.
 
-use std::collections::HashSet;
-
 use super::dialogue::Dialogue;
 use super::existing_file::{NewFile, check_new_file};
 use super::files::{self, Pairs};
 use super::install::Plan;
 use super::outbox::connector_name;
 use super::schemas::Schemas;
+use super::selection::Selection;
 use super::survey::{self, Rights, Stream};
 use super::trial::{report_missing_publication, try_out};
-use super::{CHECK, InitRequest, RUN, START, install, next_steps, role, warn_of_own_credentials};
+use super::{
+    CHECK, InitRequest, RUN, START, compaction, install, next_steps, role, warn_of_own_credentials,
+};
 use crate::admin::check::snapshot::{INCREMENTAL_EFFECTS, MANY_ROWS};
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::Failure;
 use crate::postgres::{Session, identifier, is_unknown_table, literal};
 use crate::records::shared_default_topics;
-use crate::source::catalog::{Catalog, Publication, Table};
-use crate::source::{ReplicationSlot, Server, full_identity_conflict};
+use crate::source::catalog::{Catalog, Table};
+use crate::source::{ReplicationSlot, Server};
 
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
-
-const RETENTION: &str = "Only a compacted or unexpiring topic can be fully verified. For new topics, set \
-    topic.creation.default.cleanup.policy=compact or topic.creation.default.retention.ms=-1.";
 
 const CONSUMERS: &str = "Snapshots and repairs publish rows again, which ClickHouse can ignore and Flink can count \
     twice. See docs/change-events-consumers.md";
@@ -50,7 +48,12 @@ pub(super) async fn init_change_events(
         .map_err(unchanged)?;
     let named = find(&session, &request.tables).await.map_err(unchanged)?;
     let comment = schemas.comment(&named);
-    let mut members = select(&session, named, &schemas).await.map_err(unchanged)?;
+    let mut selection = Selection::new(request);
+    selection
+        .select(&session, named, &schemas, dialogue)
+        .await
+        .map_err(unchanged)?;
+    let mut members = selection.members.clone();
     let database = &login.database.dbname;
     let stream = stream(&session, request, database, &members, comment.as_deref()).await;
     let (name, mut stream) = stream.map_err(unchanged)?;
@@ -100,7 +103,18 @@ pub(super) async fn init_change_events(
             Ok(login) => break (plan, login),
             Err(failure) => failure,
         };
-        members = select_again(&session, &request.tables, &schemas, &members, failure).await?;
+        // A migration may have dropped or renamed one of the tables.
+        if !is_unknown_table(&failure) {
+            return Err(failure);
+        }
+        let named = find(&session, &request.tables).await?;
+        selection
+            .select(&session, named, &schemas, dialogue)
+            .await?;
+        if labels(&selection.members, &schemas) == labels(&members, &schemas) {
+            return Err(failure);
+        }
+        members.clone_from(&selection.members);
         // With many tables, the publication is committed before the grants.
         let existing = has_exactly(&session, publication, &members, comment.as_deref()).await?;
         stream.published = existing == Some(true);
@@ -114,8 +128,16 @@ pub(super) async fn init_change_events(
     let secret = place.keep_secret(&login)?;
     let mut pairs = kafka;
     pairs.extend(files::connection(&login, secret.as_deref(), &stream));
-    pairs.extend(properties(&name, &members, &schemas));
-    let mut notes = Vec::new();
+    pairs.extend(properties(&name, &selection, &schemas));
+    pairs.extend(selection.column_rules());
+    let mut notes: Vec<Diagnostic> = selection.hidden_note().into_iter().collect();
+    let mut probed = None;
+    let first_schema = members.first().map(|table| &table.name.0);
+    let first_schema = first_schema.or(schemas.names().next());
+    if let Some(schema) = first_schema {
+        let added = compaction::add(request, &name, schema, &mut pairs, &login, &mut probed);
+        notes.extend(Box::pin(added).await);
+    }
     if is_large {
         pairs.push(("snapshot.method".to_owned(), "incremental".to_owned()));
         notes.push(incremental_advice());
@@ -128,7 +150,14 @@ pub(super) async fn init_change_events(
     place.write(&place.connector, &files::connector(&name, pairs))?;
     let user = &login.database.user;
     notes.extend(schemas.advice(&session, publication, user).await?);
-    let code = try_out(request, &place.connector, None, lacks_publication, dialogue).await;
+    let code = try_out(
+        request,
+        &place.connector,
+        probed,
+        lacks_publication,
+        dialogue,
+    )
+    .await;
 
     let layout = Layout::stdout();
     let files = request.connector_files(&place.connector);
@@ -143,7 +172,7 @@ pub(super) async fn init_change_events(
     let topics = format!(
         "The topics are {name}.SCHEMA.TABLE, and the first start publishes all existing rows."
     );
-    for sentences in [&topics, RETENTION, CONSUMERS] {
+    for sentences in [&topics, CONSUMERS] {
         text += &layout.paragraph(2, sentences);
     }
     text += &place.secret_notice(&login);
@@ -157,34 +186,6 @@ pub(super) async fn init_change_events(
     steps.extend([Step::walpost(CHECK, &["check"]), Step::walpost(START, &RUN)]);
     answer(&(text + &next_steps(steps, &files)))?;
     Ok(code)
-}
-
-/// The tables to publish: the `named` ones, those of the schemas, and their children.
-async fn select(
-    session: &Session,
-    named: Vec<Table>,
-    schemas: &Schemas,
-) -> Result<Vec<Table>, Failure> {
-    let others = schemas.other_tables(session, &named).await?;
-    with_children(session, &[named, others].concat()).await
-}
-
-/// The tables to publish after a migration has dropped or renamed one of the `previous` ones. Returns the
-/// installation's `failure` if it has another cause.
-async fn select_again(
-    session: &Session,
-    names: &[String],
-    schemas: &Schemas,
-    previous: &[Table],
-    failure: Failure,
-) -> Result<Vec<Table>, Failure> {
-    if is_unknown_table(&failure) {
-        let members = select(session, find(session, names).await?, schemas).await?;
-        if labels(&members, schemas) != labels(previous, schemas) {
-            return Ok(members);
-        }
-    }
-    Err(failure)
 }
 
 async fn has_many_rows(session: &Session, members: &[Table]) -> Result<bool, Failure> {
@@ -247,66 +248,6 @@ async fn find(session: &Session, names: &[String]) -> Result<Vec<Table>, Failure
         }
     }
     Ok(tables)
-}
-
-/// The tables, and those that inherit from them: a publication gets these too. Fails unless all of their
-/// changes can be published.
-async fn with_children(session: &Session, tables: &[Table]) -> Result<Vec<Table>, Failure> {
-    let catalog = Catalog::new(session);
-    let named: HashSet<u32> = tables.iter().map(|table| table.oid).collect();
-    let is_named = |oid: &u32| named.contains(oid);
-    let mut children = catalog.all_tables().await?;
-    children.retain(|table| !is_named(&table.oid) && table.parents.iter().any(is_named));
-    let children: Vec<u32> = children.iter().map(|table| table.oid).collect();
-    let members = [tables.to_vec(), catalog.tables(&children).await?].concat();
-    let publications = catalog.publications(None).await?;
-    let rejected = Vec::from_iter(
-        members
-            .iter()
-            .filter(|table| is_unpublishable(table) || table.lacks_identity()),
-    );
-    if rejected.is_empty() {
-        return Ok(members);
-    }
-    let labels = Vec::from_iter(rejected.iter().map(|table| table.label()));
-    let mut failure = Failure::config(format!("cannot publish {}", labels.join(", ")));
-    for table in rejected {
-        failure = explain(failure, table, &publications);
-    }
-    Err(failure)
-}
-
-fn is_unpublishable(table: &Table) -> bool {
-    table.with_partitions().any(|part| part.is_unpublishable)
-}
-
-/// Adds to `failure` why `table` cannot be published.
-fn explain(mut failure: Failure, table: &Table, publications: &[Publication]) -> Failure {
-    let label = table.label();
-    if is_unpublishable(table) {
-        return failure.detail(format!(
-            "Postgres cannot publish table {label}, because it or a partition is unlogged or foreign."
-        ));
-    }
-    failure = failure.detail(format!(
-        "Table {label} has no usable replica identity, so its updates and deletes would fail once it is published. \
-         Give it a primary key."
-    ));
-    if table.partitioned {
-        failure = failure.detail(
-            "A connector file without init can also publish partitions that have their own keys.",
-        );
-    }
-    if full_identity_conflict(table, &Publication::default(), publications).is_some() {
-        return failure;
-    }
-    let instruction =
-        format!("If {label} cannot have a primary key, identify its rows by all columns");
-    failure.steps(
-        table
-            .identity_statement()
-            .map(|statement| Step::sql(instruction, statement)),
-    )
 }
 
 /// The connector's name, slot and publication. Other tables get another connector, because an
@@ -388,16 +329,21 @@ fn limit_to_owner(rights: &mut Rights, tables: &[Table]) {
     rights.can_create_role &= owns_all;
 }
 
-fn properties(name: &str, tables: &[Table], schemas: &Schemas) -> Pairs {
-    let by_name = tables.iter().filter(|table| !schemas.contain(table));
+fn properties(name: &str, selection: &Selection, schemas: &Schemas) -> Pairs {
+    let by_name = selection
+        .members
+        .iter()
+        .filter(|table| !schemas.contain(table));
     let expressions = by_name
         .map(|it| files::expression(&it.label()))
-        .chain(schemas.expressions());
+        .chain(schemas.expressions(&selection.left_out));
     let list = expressions.collect::<Vec<_>>().join(",");
     let pairs = [
         ("change.events", "true"),
         ("topic.prefix", name),
         ("table.include.list", list.as_str()),
+        // After a lost slot, a stop would only delay the snapshot.
+        ("snapshot.mode", "when_needed"),
         // As in the publication, so that one that is created from this file elsewhere gives the same topics.
         ("publish.via.partition.root", "true"),
         // Any role can emit a logical message, whose topic nobody has created.

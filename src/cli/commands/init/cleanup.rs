@@ -1,7 +1,8 @@
 //! `init --cleanup`: installs `sql/cleanup.sql`, and prints the lines that schedule it. For a table with other
 //! names, it prints `sql/recipe_cleanup.sql` filled in, and installs nothing.
 //!
-//! The job runs as the role that ran `init`, so the connector's role needs no further privilege.
+//! The job runs as the table's owner, so the connector's role needs no further privilege. If the owner cannot log in,
+//! it runs as the role that ran `init`.
 
 use std::time::Duration;
 
@@ -82,6 +83,8 @@ struct Facts {
     has_recipe: bool,
     /// The role owns the table, and may create objects in its schema.
     may_install: bool,
+    job_role: String,
+    /// The job's role is a superuser.
     is_superuser: bool,
     /// pg_cron is installed in the outbox's own database.
     has_pg_cron: bool,
@@ -109,12 +112,14 @@ impl Facts {
              WHERE pronamespace = n.oid AND proname = ('cleanup_' || t)::name), \
              'may_install', coalesce(has_schema_privilege(n.oid, 'CREATE'), false) \
              AND coalesce(pg_has_role(c.relowner, 'USAGE'), true), \
-             'is_superuser', current_setting('is_superuser')::boolean, \
+             'job_role', job.rolname, 'is_superuser', job.rolsuper, \
              'has_pg_cron', EXISTS (SELECT FROM pg_proc \
              WHERE proname = 'schedule' AND pronamespace = to_regnamespace('cron'))) \
              FROM (SELECT {schema}::text, {name}::text) wanted (s, t) \
              LEFT JOIN pg_namespace n ON nspname = s \
-             LEFT JOIN pg_class c ON relnamespace = n.oid AND relname = t"
+             LEFT JOIN pg_class c ON relnamespace = n.oid AND relname = t \
+             JOIN pg_roles job ON job.rolname = coalesce(\
+             (SELECT rolname FROM pg_roles o WHERE o.oid = c.relowner AND rolcanlogin), session_user)"
         );
         let found: Vec<Self> = Catalog::new(session).json(ATTEMPT, &sql).await?;
         found
@@ -222,11 +227,7 @@ pub(super) struct Cleanup {
     method: Method,
     /// All objects of the method exist.
     is_installed: bool,
-    database: String,
-    /// The role that ran `init`.
-    role: String,
-    /// Without a password.
-    url: String,
+    admin: Database,
 }
 
 impl Cleanup {
@@ -318,10 +319,15 @@ impl Cleanup {
             facts,
             method,
             is_installed,
-            database: admin.dbname.clone(),
-            role: admin.user.clone(),
-            url: address(admin, Some(&admin.user)),
+            admin: admin.clone(),
         })
+    }
+
+    /// Reads the facts again after the installation, which gives a new table its owner.
+    pub(super) async fn refresh(&mut self, session: &Session) -> Result<(), Failure> {
+        let table = (self.facts.schema.clone(), self.facts.table.clone());
+        self.facts = Facts::read(session, Some(table)).await?;
+        Ok(())
     }
 
     /// Whether `init` has to run `sql/cleanup.sql`.
@@ -410,12 +416,13 @@ impl Cleanup {
         steps.push(Step::sql(
             format!(
                 "With pg_cron, run this as role {:?} in the database that has the extension",
-                self.role
+                self.facts.job_role
             ),
             self.pg_cron_job(&statement),
         ));
+        let url = address(&self.admin, Some(&self.facts.job_role));
         // cron ends a command at an unescaped %.
-        let command = format!("psql -Xq {} -c {}", quoted(&self.url), quoted(&statement));
+        let command = format!("psql -Xq {} -c {}", quoted(&url), quoted(&statement));
         steps.push(Step::shell_line(
             "Or add this line to a crontab, with the password in ~/.pgpass",
             format!("{HOURLY} {}", command.replace('%', "\\%")),
@@ -441,7 +448,7 @@ impl Cleanup {
         if self.facts.is_superuser {
             return Vec::new();
         }
-        let role = identifier(&self.role);
+        let role = identifier(&self.facts.job_role);
         let mut grants = vec![format!("GRANT USAGE ON SCHEMA cron TO {role}")];
         if !self.facts.has_pg_cron {
             grants.push(format!(
@@ -456,7 +463,7 @@ impl Cleanup {
         // pg_cron replaces a job of the same name, whatever its database.
         let name = format!(
             "{}.{}.{}",
-            self.database, self.facts.schema_sql, self.facts.table_sql
+            self.admin.dbname, self.facts.schema_sql, self.facts.table_sql
         );
         let arguments = [name.as_str(), HOURLY, statement].map(literal).join(", ");
         if self.facts.has_pg_cron {
@@ -464,7 +471,7 @@ impl Cleanup {
         }
         format!(
             "SELECT cron.schedule_in_database({arguments}, {})",
-            literal(&self.database)
+            literal(&self.admin.dbname)
         )
     }
 }

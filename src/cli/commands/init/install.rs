@@ -2,7 +2,9 @@
 
 use postgres_protocol::password::scram_sha_256;
 
+use super::InitRequest;
 use super::cleanup::{self, Cleanup};
+use super::owner::handover;
 use super::polled::Polled;
 use super::schemas::Schemas;
 use super::server::address;
@@ -31,11 +33,13 @@ CREATE TABLE IF NOT EXISTS order_view (id text PRIMARY KEY, state text NOT NULL)
 ";
 
 /// The files as they stand, for whoever runs them by himself.
-pub(super) fn everything(sample: bool) -> String {
+pub(super) fn everything(request: &InitRequest) -> String {
     let mut files = vec![OUTBOX, PUBLICATION_SQL, ROLE_SQL];
-    if sample {
+    if request.sample {
         files.extend([INBOX, READ_MODEL]);
     }
+    let handover = handover(request.owner.as_deref(), true, request.sample);
+    files.push(&handover);
     files.join("\n")
 }
 
@@ -55,6 +59,8 @@ pub(super) struct Plan {
     /// See [`Rights::replication_grant`].
     replication_grant: Option<String>,
     sample: bool,
+    /// The role of `--owner`.
+    owner: Option<String>,
     cleanup: bool,
     /// The statements that create the publication. There are none if [`PUBLICATION_SQL`] does.
     statements: Vec<String>,
@@ -73,7 +79,7 @@ impl Plan {
         table: Option<&OutboxTable>,
         stream: &Stream,
         rights: &Rights,
-        sample: bool,
+        request: &InitRequest,
         polled: Option<&Polled>,
         cleanup: Option<&Cleanup>,
     ) -> Self {
@@ -91,7 +97,8 @@ impl Plan {
             role,
             is_reused: rights.is_reused,
             replication_grant: rights.replication_grant.clone(),
-            sample,
+            sample: request.sample,
+            owner: request.owner.clone(),
             cleanup: cleanup.is_some_and(Cleanup::needs_installation),
             statements: Vec::from_iter(
                 polled.map(|polled| polled.publication(&stream.publication)),
@@ -134,6 +141,7 @@ impl Plan {
             is_reused: rights.is_reused,
             replication_grant: rights.replication_grant.clone(),
             sample: false,
+            owner: None,
             cleanup: false,
             statements,
             after_creation: Some(after_creation.to_vec()),
@@ -252,6 +260,12 @@ impl Plan {
             steps.extend(self.publication_steps("The publication is created with"));
         }
         let mut text = layout.steps(0, &steps);
+        if self.table && self.owner.is_none() {
+            text += &layout.paragraph(
+                0,
+                "The outbox will belong to the database's owner. If your application has another role, give --owner.",
+            );
+        }
         if self.cleanup && !self.table {
             text += &layout.paragraph(
                 0,
@@ -305,6 +319,7 @@ impl Plan {
                 user = identifier(user)
             ));
         }
+        sql.push_str(&handover(self.owner.as_deref(), self.table, self.sample));
         if self.cleanup {
             // It comes last, so that its search path affects no other file.
             sql.push_str(&cleanup::installation(&self.schemas.concat()));
@@ -427,6 +442,7 @@ mod tests {
             is_reused: false,
             replication_grant: None,
             sample: false,
+            owner: None,
             cleanup: false,
             statements: Vec::new(),
             after_creation: None,

@@ -5,6 +5,8 @@
 
 mod change_events;
 mod cleanup;
+mod compaction;
+mod credentials;
 mod cut_over;
 mod dialogue;
 mod existing_file;
@@ -12,11 +14,13 @@ mod files;
 mod install;
 mod options;
 mod outbox;
+mod owner;
 mod partitioner;
 mod polled;
 mod role;
 mod sample;
 mod schemas;
+mod selection;
 mod server;
 mod survey;
 mod trial;
@@ -34,6 +38,7 @@ use self::files::{Pairs, Place};
 use self::install::Plan;
 pub(crate) use self::options::{AFTER_HELP, InitRequest};
 use self::outbox::Outbox;
+use self::owner::Writers;
 use self::server::Login;
 use self::survey::{ROLE_ON_NEON, Rights, Stream};
 use self::trial::{Probe, probe_kafka, report_missing_publication, try_out};
@@ -55,6 +60,12 @@ pub(crate) async fn init(
     request: &InitRequest,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
+    let selects = !request.excluded.is_empty() || !request.published_columns.is_empty();
+    if selects && !request.change_events {
+        return Err(Failure::config(
+            "--exclude and --publish-column need --change-events",
+        ));
+    }
     if let Some(file) = &request.for_file {
         return Box::pin(init_for_file(request, file, answer)).await;
     }
@@ -86,7 +97,7 @@ async fn init_outbox(
 ) -> Result<u8, Failure> {
     let relay = &request.relay;
     if request.print_sql {
-        let mut sql = install::everything(request.sample);
+        let mut sql = install::everything(request);
         sql.extend(request.cleanup.map(Retention::printed_sql));
         return answer(&sql).map(|()| 0);
     }
@@ -100,6 +111,9 @@ async fn init_outbox(
     }
     let database = &login.database.dbname;
     let outbox = outbox::find(&session, request, database, dialogue).await?;
+    if let Some(role) = &request.owner {
+        owner::check(&session, role, outbox.table.as_ref()).await?;
+    }
     let table_name = outbox
         .table
         .as_ref()
@@ -180,7 +194,7 @@ async fn init_outbox(
         table.as_ref(),
         &stream,
         &rights,
-        request.sample,
+        request,
         polled,
         cleanup.as_ref(),
     );
@@ -191,6 +205,10 @@ async fn init_outbox(
         Some(table) => table,
         None => OutboxTable::named(&session, &format!("{}.outbox", rights.schema)).await?,
     };
+    let writers = Writers::read(&session, &table).await?;
+    if let Some(cleanup) = &mut cleanup {
+        cleanup.refresh(&session).await?;
+    }
 
     let lacks_publication = polled.is_some() && !stream.published && !rights.can_publish;
     if lacks_publication && let Some(polled) = polled {
@@ -237,7 +255,7 @@ async fn init_outbox(
         dialogue,
     )
     .await;
-    answer(&next(request, &place, &login, &table, polled))?;
+    answer(&next(request, &place, &login, &table, &writers, polled))?;
     if let Some(cleanup) = cleanup {
         answer(&cleanup.schedule())?;
     }
@@ -462,10 +480,15 @@ fn next(
     place: &Place,
     login: &Login,
     table: &OutboxTable,
+    writers: &Writers,
     polled: Option<&polled::Polled>,
 ) -> String {
     let layout = Layout::stdout();
     let files = request.connector_files(&place.connector);
+    let mut notices = place.secret_notice(login);
+    if polled.is_none() {
+        notices += &layout.item(0, &writers.notice());
+    }
     if request.sample {
         let folder = place.connector.parent().unwrap_or(Path::new("."));
         let wrote = format!(
@@ -478,7 +501,7 @@ fn next(
             Step::walpost_with_operands("Start both directions", &RUN, &[&sink]),
             Step::command("Place an order in another terminal", &["sh", &script]),
         ];
-        return layout.item(0, &wrote) + &place.secret_notice(login) + &next_steps(steps, &files);
+        return layout.item(0, &wrote) + &notices + &next_steps(steps, &files);
     }
     // Without a marker, nothing shows which rows were written while neither was running.
     let overlaps = polled.is_some_and(|polled| polled.privilege.is_none());
@@ -492,7 +515,7 @@ fn next(
         0,
         &format!("wrote {} for {}", files.connector, table.label()),
     );
-    text += &place.secret_notice(login);
+    text += &notices;
     text += &next_steps(steps, &files);
     if overlaps {
         text += &layout.paragraph(

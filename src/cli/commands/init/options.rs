@@ -45,6 +45,7 @@ pub(crate) struct InitRequest {
     #[arg(long = "for", value_name = "FILE", help_heading = "Existing file")]
     #[arg(conflicts_with_all = [
         "output", "force", "sample", "bootstrap_servers", "tables", "change_events", "schemas", "slot",
+        "owner",
         "RelayOptions",
     ])]
     pub(super) for_file: Option<PathBuf>,
@@ -91,9 +92,28 @@ pub(crate) struct InitRequest {
     /// With --change-events, all present and future tables in it. Repeatable.
     #[arg(long = "schema", value_name = "NAME", help_heading = "Tables")]
     pub(super) schemas: Vec<String>,
+    /// With --change-events, leave out this `schema.table` or `schema.table.column`, besides the columns whose names
+    /// suggest a credential. Repeatable.
+    #[arg(long = "exclude", value_name = "NAME", help_heading = "Tables")]
+    pub(super) excluded: Vec<String>,
+    /// Publish this `schema.table.column` although its name suggests a credential. Repeatable.
+    #[arg(
+        long = "publish-column",
+        value_name = "COLUMN",
+        help_heading = "Tables"
+    )]
+    pub(super) published_columns: Vec<String>,
     /// Create what is missing: outbox, publication and a least-privilege role.
     #[arg(long, help_heading = "Database objects")]
     pub(super) install: bool,
+    /// Role that owns a new outbox and its cleanup, and so may write to it [default: the database's owner].
+    #[arg(
+        long,
+        value_name = "ROLE",
+        conflicts_with = "change_events",
+        help_heading = "Database objects"
+    )]
+    pub(super) owner: Option<String>,
     /// Print the SQL that --install or --for would run, and exit.
     #[arg(long, help_heading = "Database objects")]
     pub(super) print_sql: bool,

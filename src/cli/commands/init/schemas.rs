@@ -66,9 +66,19 @@ impl Schemas {
         catalog.tables(&oids).await
     }
 
-    /// Their entries in `table.include.list`.
-    pub(super) fn expressions(&self) -> Vec<String> {
-        self.names().map(|name| self.expression(name)).collect()
+    /// Their entries in `table.include.list`, with exceptions, because a file cannot also have an exclude list.
+    pub(super) fn expressions(&self, left_out: &[Table]) -> Vec<String> {
+        let mut expressions = Vec::new();
+        for name in self.names() {
+            let mut exceptions = String::new();
+            for table in left_out.iter().flat_map(Table::with_partitions) {
+                if table.name.0 == *name {
+                    exceptions += &format!("(?!(?-i:{})$)", escaped(&table.label()));
+                }
+            }
+            expressions.push(exceptions + &self.expression(name));
+        }
+        expressions
     }
 
     /// The list ignores case and sees only `schema.table`, so `a\..*` also matches the schemas `A` and `a.b`.
@@ -192,7 +202,7 @@ async fn ordinary_roles(session: &Session, oids: &str) -> Result<Vec<String>, Fa
 }
 
 /// An expression for exactly this name. A list would trim a leading space.
-fn escaped(name: &str) -> String {
+pub(super) fn escaped(name: &str) -> String {
     files::expression(name)
         .replace('.', r"\.")
         .replace(' ', r"\x20")

@@ -103,7 +103,10 @@ pub(super) async fn creation_step(preparation: &Preparation<'_>) -> Result<Optio
         return Ok(None);
     }
     let admin = &preparation.admin;
-    let sql = "SELECT CASE WHEN to_regclass('outbox') IS NULL THEN current_schema() END";
+    let sql = "SELECT CASE WHEN to_regclass('outbox') IS NULL THEN current_schema() END, \
+               (SELECT 'SET ROLE ' || datdba::regrole FROM pg_database WHERE datname = current_database() \
+               AND pg_get_userbyid(datdba) <> current_user AND pg_has_role(datdba, 'USAGE') \
+               AND has_schema_privilege(datdba, current_schema(), 'CREATE'))";
     let schema = admin.session.row("look for the outbox", sql).await?;
     if !schema
         .get(0)
@@ -112,7 +115,12 @@ pub(super) async fn creation_step(preparation: &Preparation<'_>) -> Result<Optio
         return Ok(None);
     }
     let url = address(&admin.database, Some(&admin.database.user));
-    let psql = join(&["psql", "-Xq", "-v", "ON_ERROR_STOP=1", &url]);
+    let mut words = vec!["psql", "-Xq", "-v", "ON_ERROR_STOP=1", &url];
+    // As with --install, the outbox belongs to the database's owner.
+    if let Some(set_role) = schema.get(1) {
+        words.extend(["-c", set_role, "-f", "-"]);
+    }
+    let psql = join(&words);
     let step = Step::shell_line(
         "If no migration of yours creates the outbox, create it first",
         format!("{} sql outbox | {psql}", program()),
