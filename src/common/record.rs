@@ -9,6 +9,12 @@ use tokio::time::Instant;
 use crate::common::event_id::decode_event_id;
 use crate::common::lsn::Lsn;
 
+/// Marks a change event with a placeholder that a later record of its key replaces.
+pub(crate) const REPLACED_VALUE_HEADER: &str = "__walpost.value.replaced";
+
+/// Marks a change event with a large value that a later change may have written.
+pub(crate) const NEWER_VALUE_HEADER: &str = "__walpost.value.newer";
+
 /// One record, ready to be produced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record<'a> {

@@ -124,6 +124,15 @@ impl Telemetry {
         self.reporter.board.lock().source.standby_wait = cause.map(Into::into);
     }
 
+    /// Which lock keeps the stream from reading large values, if one does.
+    pub(crate) fn lock_wait(&self, cause: Option<Diagnostic>) {
+        let wait = &mut self.reporter.board.lock().source.lock_wait;
+        let since = wait
+            .take()
+            .map_or(Now::read().monotonic, |(since, _)| since);
+        *wait = cause.map(|cause| (since, cause));
+    }
+
     /// Counts a finished recovery of events from the outbox table. `cause` becomes a metric label,
     /// and `removed_rows` counts events in Kafka whose rows a failover or restore has removed.
     pub(crate) fn recovered(&self, cause: &'static str, published_rows: u64, removed_rows: u64) {

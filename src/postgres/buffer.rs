@@ -43,6 +43,8 @@ pub(crate) struct ReadBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
+    /// How many consumed bytes have been removed from the front.
+    removed: u64,
     /// See [`ReadBuffer::wait_beyond`].
     ahead: usize,
     /// See [`SHRINK_DELAY`].
@@ -62,6 +64,7 @@ impl ReadBuffer {
             bytes: Vec::new(),
             start: 0,
             end: 0,
+            removed: 0,
             ahead: 0,
             stays_large_until: now,
             delay: ReadDelay::new(now, is_roomy),
@@ -87,6 +90,11 @@ impl ReadBuffer {
     /// When bytes last came in; a long message is a sign of life long before it is whole.
     pub(crate) fn last_read(&self) -> Instant {
         self.last_read
+    }
+
+    /// How many bytes of the connection have been consumed.
+    pub(crate) fn consumed(&self) -> u64 {
+        self.removed + self.start as u64
     }
 
     /// The first whole message, which stays in the buffer until it is consumed.
@@ -162,6 +170,7 @@ impl ReadBuffer {
         if self.start > 0 {
             self.bytes.copy_within(self.start..self.end, 0);
             self.end -= self.start;
+            self.removed += self.start as u64;
             self.start = 0;
         }
         let is_looking_far = self.ahead > 0 && wanted > USUAL;

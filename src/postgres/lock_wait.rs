@@ -67,24 +67,29 @@ pub(crate) fn is_unknown_table(failure: &Failure) -> bool {
     matches!(sqlstate(failure), Some("42P01" | "3F000"))
 }
 
-/// Whether reading one of these tables would wait for a lock on it, on a partition or child, or on an index.
-/// The query itself takes none of those locks.
+/// Whether reading one of these tables would wait for a lock.
 pub(crate) async fn is_any_locked(
     session: &Session,
     tables: impl Iterator<Item = u32>,
 ) -> Result<bool, Failure> {
-    let oids = Vec::from_iter(tables.map(|oid| oid.to_string()));
-    let sql = format!(
-        "WITH RECURSIVE tree (oid) AS (SELECT unnest('{{{}}}'::oid[]) \
-         UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) \
-         SELECT FROM pg_locks l LEFT JOIN pg_index i ON i.indexrelid = l.relation \
-         WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock' \
-         AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-         AND coalesce(i.indrelid, l.relation) IN (TABLE tree) LIMIT 1",
-        oids.join(",")
-    );
+    let sql = format!("{} LIMIT 1", exclusive_locks(tables));
     let locks = session.rows("look for locked tables", &sql).await?;
     Ok(!locks.is_empty())
+}
+
+/// A query for the pids of the sessions that hold or await an exclusive lock on one of these tables, on a partition
+/// or child, or on an index. The query itself takes none of those locks.
+pub(crate) fn exclusive_locks(tables: impl Iterator<Item = u32>) -> String {
+    let oids: Vec<String> = tables.map(|oid| oid.to_string()).collect();
+    format!(
+        "WITH RECURSIVE tree (oid) AS (SELECT unnest('{{{}}}'::oid[]) \
+         UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) \
+         SELECT pid FROM pg_locks l LEFT JOIN pg_index i ON i.indexrelid = l.relation \
+         WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock' \
+         AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+         AND coalesce(i.indrelid, l.relation) IN (TABLE tree)",
+        oids.join(",")
+    )
 }
 
 /// The statement that keeps migrations and vacuum off the quoted `tables`, but allows reads and writes.

@@ -42,7 +42,7 @@ pub(crate) use cursor::Malformed;
 pub(crate) use encoding::to_utf8;
 pub(crate) use epoch::epoch_microseconds;
 pub(crate) use lock_wait::{
-    LockTimeout, LockWait, is_any_locked, is_lock_conflict, is_unknown_table,
+    LockTimeout, LockWait, exclusive_locks, is_any_locked, is_lock_conflict, is_unknown_table,
     lock_against_migrations, sample_row, sample_rows, table_rows, try_with_locks,
 };
 pub(crate) use named_row::NamedRow;
@@ -64,7 +64,7 @@ pub(crate) use transactional::{Query, Transactional};
 /// Settings that decide what values look like as text, limits that must not end our sessions, and how
 /// soon the server notices that our host has vanished: after a minute, as we do, not after two hours.
 /// Roles and databases may have their own; these win, in every session.
-const SETTINGS: &str = "SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; \
+pub(crate) const SETTINGS: &str = "SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; \
     SET client_min_messages = 'warning'; SET extra_float_digits = 3; SET bytea_output = 'hex'; SET TimeZone = 'UTC'; \
     SET statement_timeout = 0; SET lock_timeout = 0; \
     SET idle_in_transaction_session_timeout = 0; SET tcp_keepalives_idle = 30; \

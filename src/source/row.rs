@@ -151,6 +151,16 @@ pub(crate) struct Details<'a> {
     pub(crate) has_unread_value: bool,
     /// The change omits a large value, and the table no longer has its row.
     pub(crate) has_vanished_value: bool,
+    pub(crate) value_marks: ValueMarks,
+}
+
+/// How the large values of a change may differ from those that its row had. Each mark becomes a header.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ValueMarks {
+    /// It lacks one, and a later record of its key has the next value, or deletes the row.
+    pub(crate) is_replaced: bool,
+    /// It has one that a later change may have written.
+    pub(crate) may_be_newer: bool,
 }
 
 /// A replication origin, and the commit's LSN there.

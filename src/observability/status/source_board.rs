@@ -119,6 +119,8 @@ pub(in crate::observability) struct SourceBoard {
     pub(in crate::observability) waits_for_registry: bool,
     /// Why Postgres withholds changes until a standby has them.
     pub(in crate::observability) standby_wait: Option<Diagnostic>,
+    /// Since when a lock keeps the stream from reading large values, and whose it is.
+    pub(in crate::observability) lock_wait: Option<(Instant, Diagnostic)>,
 }
 
 impl SourceBoard {
@@ -145,6 +147,7 @@ impl SourceBoard {
             troubles: BTreeMap::new(),
             waits_for_registry: false,
             standby_wait: None,
+            lock_wait: None,
         }
     }
 

@@ -214,7 +214,7 @@ impl Pipeline {
                     return Ok(None);
                 }
             }
-            let Some((event, details)) = events.next_event()? else {
+            let Some((event, mut details)) = events.next_event()? else {
                 return Ok(None);
             };
             let causes = &mut self.drop_reporter.causes;
@@ -230,7 +230,9 @@ impl Pipeline {
             }
             if details.has_vanished_value
                 && let Event::Change(change) = &event
+                && self.vanished.may_stay_last(change.relation.oid)
             {
+                details.value_marks.is_replaced = false;
                 self.vanished
                     .on_change(change.relation.oid, &self.sender.losses);
             }

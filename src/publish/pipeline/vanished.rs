@@ -49,6 +49,11 @@ impl VanishedValues {
         Ok(())
     }
 
+    /// Whether a row of the table can go without a record.
+    pub(super) fn may_stay_last(&self, oid: u32) -> bool {
+        self.tables.contains_key(&oid)
+    }
+
     /// Takes a change whose value is gone, before its records are enqueued.
     pub(super) fn on_change(&mut self, oid: u32, losses: &PossibleLosses) {
         let Some(table) = self.tables.get(&oid) else {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::sleep_until;
 
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::observability::{self, Stage};
@@ -27,6 +28,8 @@ pub(in crate::publish) struct SlotReader<'c> {
     stored: &'c mut Option<Lsn>,
     /// See [`SlotReader::set_idle_lsn`].
     idle_lsn: Option<Lsn>,
+    /// The last reported [`Source::lock_wait`].
+    lock_wait: Option<Diagnostic>,
 }
 
 impl<'c> SlotReader<'c> {
@@ -43,6 +46,7 @@ impl<'c> SlotReader<'c> {
             source.yield_skipped();
         }
         context.observers.horizon.set_stored(at);
+        context.telemetry.lock_wait(None);
         context.walsender.store(source.backend_pid(), Relaxed);
         Self {
             context,
@@ -51,6 +55,7 @@ impl<'c> SlotReader<'c> {
             evidence,
             stored,
             idle_lsn: None,
+            lock_wait: None,
         }
     }
 
@@ -152,6 +157,10 @@ impl EventSource for SlotReader<'_> {
     }
 
     fn on_batch_enqueued(&mut self, batch: BatchEnd) {
+        if self.source.lock_wait() != self.lock_wait.as_ref() {
+            self.lock_wait = self.source.lock_wait().cloned();
+            self.context.telemetry.lock_wait(self.lock_wait.clone());
+        }
         let foreign = self.source.take_foreign_changes();
         if foreign > 0 {
             self.context

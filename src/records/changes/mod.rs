@@ -49,7 +49,7 @@ use super::{
     Conversion, Dropped, Item, Notice, Pending, Poison, RecordBuilder, context_header, described,
     undescribed,
 };
-use crate::common::record::Record;
+use crate::common::record::{NEWER_VALUE_HEADER, REPLACED_VALUE_HEADER, Record};
 use crate::config::SourceConnector;
 use crate::postgres::row::Tuple;
 use crate::source::ResolvedTable;
@@ -365,6 +365,15 @@ impl RecordBuilder {
             headers
                 .extend(context.map(|(name, it)| context_header(name, it, &self.context_schema)));
             let (before, after) = images.of(op);
+            let marks = metadata.details.value_marks;
+            for (name, is_set) in [
+                (REPLACED_VALUE_HEADER, marks.is_replaced),
+                (NEWER_VALUE_HEADER, marks.may_be_newer),
+            ] {
+                if is_set && after.is_some() {
+                    headers.push(context_header(name, "true", &self.context_schema));
+                }
+            }
             let envelope = Envelope {
                 op,
                 body: Body::Row {

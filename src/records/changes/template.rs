@@ -20,7 +20,7 @@ use crate::records::schema::Schema;
 use crate::records::types::Codec;
 use crate::records::value::Value;
 use crate::records::{RecordBuilder, names, transform};
-use crate::source::row::Relation;
+use crate::source::row::{Relation, ValueMarks};
 
 /// Room for the numbers of an envelope, and its fragments that are the same for all tables.
 const METADATA_BYTES: usize = 448;
@@ -115,7 +115,8 @@ impl Template {
         metadata: &Metadata<'_>,
     ) -> Option<Record<'a>> {
         let is_key_change = op != Op::Update && images.before.is_some() && images.after.is_some();
-        if is_key_change || metadata.details.origin.is_some() {
+        let is_marked = metadata.details.value_marks != ValueMarks::default();
+        if is_key_change || is_marked || metadata.details.origin.is_some() {
             return None;
         }
         let row = images.after.as_ref().or(images.before.as_ref())?;

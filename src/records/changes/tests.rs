@@ -174,6 +174,7 @@ fn the_template_writes_what_the_envelope_writes() {
                 stream: None,
                 has_unread_value: false,
                 has_vanished_value: false,
+                value_marks: Default::default(),
                 previous_commit: Lsn::new(random.u64(..3)),
                 origin: (random.u8(..10) == 0).then_some(&origin),
                 snapshot: is_read.then_some(SnapshotRow {

@@ -74,6 +74,7 @@ pub(in crate::sink) fn encode_batch(
         member(json, ":topic", uses_topic.then_some(&event.topic))?;
         member(json, ":type", event.record_name.as_ref())?;
         member(json, ":payload", event.is_json_null.then_some(Value::Null))?;
+        member(json, ":skip", event.is_skipped.then_some(true))?;
         if has_headers {
             member(json, ":headers", event.parameter("headers"))?;
         }
@@ -142,7 +143,8 @@ pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
     });
     // OFFSET keeps the server from extracting the item once for each value.
     with_json_parameter(format!(
-        "SELECT place, event_id, version, event, pg_temp.apply({}) \
+        "SELECT place, event_id, version, event, \
+         CASE WHEN event IS NOT NULL OR item -> ':skip' IS NULL THEN pg_temp.apply({}) END \
          FROM (SELECT *, $1 -> (place - 1)::int AS item FROM ({}) AS due OFFSET 0) AS due",
         values.collect::<Vec<_>>().join(", "),
         accept(sink).sql
@@ -350,6 +352,7 @@ pub(super) fn waiting_event<'e>(
         version: version.map(Cow::Owned),
         payload: payload.map(Cow::Borrowed),
         is_json_null: payload == Some(JSON_NULL),
+        is_skipped: false,
         topic: topic.into(),
     })
 }

@@ -366,7 +366,9 @@ impl ReadModel {
             let rows = self.accept.rows(&[Some(&batch)]).await?;
             let due = due_events(&rows, events)?;
             match due.first() {
-                Some(first) if !first.waited => self.plan_for(&first.event).await,
+                Some(first) if !first.waited && !first.event.is_skipped => {
+                    self.plan_for(&first.event).await
+                }
                 _ => Ok(()),
             }
         };
@@ -436,9 +438,10 @@ impl ReadModel {
     }
 
     async fn apply_each(&self, due: &[DueEvent<'_>]) -> Result<(), Box<Rejection>> {
+        let due: Vec<&DueEvent<'_>> = due.iter().filter(|due| !due.event.is_skipped).collect();
         let parameters = &self.sink.statement.parameters;
         let mut texts = Vec::with_capacity(due.len() * parameters.len());
-        for due in due {
+        for due in &due {
             texts.extend(parameters.iter().map(|it| due.event.parameter(it.name)));
         }
         let count = parameters.len();

@@ -14,6 +14,7 @@ use rdkafka::message::Headers as _;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
+use super::needs;
 use super::original::Original;
 use super::resent::AvroValue;
 use crate::avro::Side;
@@ -21,6 +22,7 @@ use crate::common::error::Failure;
 use crate::common::event_id::{
     EventId, InvalidJson, Wrapping, parse_json_string, strip_envelope, unwrap_scalar,
 };
+use crate::common::record::REPLACED_VALUE_HEADER;
 use crate::config::{Converter, Converters, EventHeaders, JsonConverter, SinkConnector, Versions};
 use crate::registry::Reader;
 use crate::sink::apply::jsonb;
@@ -63,6 +65,8 @@ pub(in crate::sink) struct Event<'r> {
     pub(in crate::sink) payload: Option<Cow<'r, str>>,
     /// Whether the payload is JSON's `null`, which is a value and no tombstone.
     pub(in crate::sink) is_json_null: bool,
+    /// Whether it passes the inbox without `apply.statement`; see [`needs::skips_replaced`].
+    pub(in crate::sink) is_skipped: bool,
     /// The SHA-256 of a value that `jsonb` cannot hold, in hexadecimal. It replaces the payload in the inbox.
     pub(in crate::sink) value_digest: Option<String>,
     /// Only if the sink uses it.
@@ -113,6 +117,7 @@ pub(in crate::sink) struct Decoder {
     /// An event that waits for an earlier version keeps only what is part of its digest.
     digests_record_name: bool,
     digests_json_null: bool,
+    skips_replaced: bool,
 }
 
 impl Decoder {
@@ -137,6 +142,7 @@ impl Decoder {
             uses_version: versioned || sink.uses("version"),
             digests_record_name: sink.versions == Versions::Delta && sink.uses("type"),
             digests_json_null: sink.versions == Versions::Delta,
+            skips_replaced: needs::skips_replaced(sink),
         }
     }
 
@@ -284,6 +290,7 @@ impl Decoder {
             version,
             payload,
             is_json_null,
+            is_skipped: self.skips_replaced && raw_header(record, REPLACED_VALUE_HEADER).is_some(),
             value_digest: opaque_value.map(|value| faster_hex::hex_string(&Sha256::digest(value))),
             original: self
                 .uses_original
@@ -367,6 +374,7 @@ impl Event<'_> {
             version: self.version.map(owned),
             payload: self.payload.map(owned),
             is_json_null: self.is_json_null,
+            is_skipped: self.is_skipped,
             topic: owned(self.topic),
         }
     }

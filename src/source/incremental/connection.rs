@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::Plan;
 use super::visibility::{Visibility, XidVisibility};
+use super::wal_end::{WAL_END, WalEnd};
 use super::{Chunk, Extent, Key, LatestKeys, Range, key_of};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
@@ -48,13 +49,6 @@ const BLOCKING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const IS_BLOCKING: &str = "SELECT EXISTS (SELECT FROM pg_locks \
     WHERE CASE WHEN NOT granted THEN pg_backend_pid() = ANY (pg_blocking_pids(pid)) END)";
 
-/// The end of the last WAL record. At the start of a page, the insert LSN lies behind the page's header,
-/// where the stream of an idle server never arrives.
-const WAL_END: &str = "CASE WHEN NOT pg_is_in_recovery() THEN (SELECT CASE \
-    WHEN at % pg_size_bytes(current_setting('wal_segment_size')) = 40 THEN at - 40 \
-    WHEN at % current_setting('wal_block_size')::int = 24 THEN at - 24 ELSE at END \
-    FROM pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0') at) END";
-
 /// Whether a command may succeed later without another request: the connection, a lock, a timeout or a
 /// privilege was in its way.
 pub(crate) fn is_transient(failure: &Failure) -> bool {
@@ -75,10 +69,7 @@ pub(crate) struct ChunkConnection {
     tables: usize,
     /// The most rows of the next chunk, by the size of the last one's rows.
     limit: usize,
-    /// The last snapshot, and the end of the WAL after it was first taken.
-    last_snapshot: Option<(String, u64)>,
-    /// That LSN, until [`ChunkConnection::request_wal_flush`] has checked it.
-    unchecked_end: Option<Lsn>,
+    wal_end: WalEnd,
 }
 
 impl ChunkConnection {
@@ -89,8 +80,7 @@ impl ChunkConnection {
             settings: String::new(),
             tables: 0,
             limit: FIRST_ROWS,
-            last_snapshot: None,
-            unchecked_end: None,
+            wal_end: WalEnd::default(),
         }
     }
 
@@ -159,7 +149,9 @@ impl ChunkConnection {
                 .iter()
                 .find(|xid| visibility.of(**xid) != XidVisibility::Visible)
             else {
-                let end = end.map(|end| self.wal_end(snapshot, end)).transpose()?;
+                let end = end
+                    .map(|end| self.wal_end.of_snapshot(snapshot, end))
+                    .transpose()?;
                 return Ok(Some((visibility, end)));
             };
             self.query(plan, "COMMIT").await?;
@@ -172,47 +164,12 @@ impl ChunkConnection {
         }
     }
 
-    /// Equal snapshots see the same commits, so the older LSN serves both. On an idle server the newer one
-    /// may not be flushed for seconds, because reading a table can write WAL.
-    fn wal_end(&mut self, snapshot: &str, end: &str) -> Result<u64, Failure> {
-        let end = number("read the end of the WAL", end)?;
-        self.last_snapshot.take_if(|(last, _)| last != snapshot);
-        if self.last_snapshot.is_none() {
-            self.unchecked_end = Lsn::new(end);
-        }
-        Ok(self
-            .last_snapshot
-            .get_or_insert((snapshot.to_owned(), end))
-            .1)
-    }
-
-    /// Makes the WAL writer flush the WAL that the last chunk waits for, by committing an empty transaction. An open
-    /// transaction's records otherwise stay unsent until it ends. A standby needs none, since it streams all that
-    /// it has replayed.
+    /// Requests the WAL that the last chunk waits for.
     pub(super) async fn request_wal_flush(&mut self) -> Result<(), Failure> {
-        const ATTEMPT: &str = "request a WAL flush";
-        let (Some(end), Some(connection)) = (self.unchecked_end.take(), &mut self.connection)
-        else {
-            return Ok(());
-        };
-        let sql = format!(
-            "BEGIN; SET LOCAL synchronous_commit = local; \
-             SELECT txid_current() WHERE pg_current_wal_flush_lsn() < '{end}'; COMMIT"
-        );
-        if connection
-            .query(ATTEMPT, Doing::Anything, &sql)
-            .await?
-            .is_empty()
-        {
-            return Ok(());
+        match &mut self.connection {
+            Some(connection) => self.wal_end.request_flush(connection).await,
+            None => Ok(()),
         }
-        // That commit has changed the snapshot. Its LSN is read before another chunk writes WAL, or each chunk
-        // would need a flush, and would cause the next one.
-        let sql = format!("SELECT txid_current_snapshot(), {WAL_END}");
-        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-        let snapshot = first(&rows, 0).unwrap_or_default();
-        self.wal_end(snapshot, first(&rows, 1).unwrap_or_default())?;
-        Ok(())
     }
 
     /// `None` if the plan is outdated.

@@ -32,6 +32,7 @@ mod scan;
 mod spelling;
 mod statistics;
 mod visibility;
+mod wal_end;
 mod window;
 
 pub(crate) use basis::PlanBasis;
@@ -44,6 +45,7 @@ pub(crate) use scan::{Publishable, Scan};
 pub(crate) use spelling::{KeySpeller, Spelling};
 pub(crate) use statistics::await_statistics;
 pub(crate) use visibility::StreamedXids;
+pub(crate) use wal_end::WalEnd;
 pub(crate) use window::{RowChange, Window};
 
 use std::collections::VecDeque;

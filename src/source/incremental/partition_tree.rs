@@ -58,7 +58,10 @@ pub(crate) fn rows_through(table: &Table, reader: &Table) -> String {
     if reader.oid == table.oid {
         return rows;
     }
-    format!("(SELECT * FROM {rows} WHERE tableoid = {}) leaf", table.oid)
+    format!(
+        "(SELECT *, xmin FROM {rows} WHERE tableoid = {}) leaf",
+        table.oid
+    )
 }
 
 impl PartitionTree {

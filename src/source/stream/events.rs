@@ -32,7 +32,7 @@ pub(super) enum Handled {
     /// An event that precedes the message, which is then handled again.
     EventBeforeMessage(EventParts),
     Nothing,
-    /// The message stays in the buffer until a query of the catalog or of its row has finished.
+    /// The message stays in the buffer until a query of the catalog has finished, or its omitted values are settled.
     WaitingForCatalog,
     /// The message stays in the buffer until more of its transaction has arrived.
     WaitingForCommit,
@@ -116,11 +116,7 @@ impl Source {
         match frame.tag {
             b'd' => self.handle_copy_data(frame.body.clone()),
             b'E' => self.handle_error(frame),
-            b'c' | b'C' | b'Z' => Err(Failure::retriable(format!(
-                "{}: the server has ended the stream; it is probably shutting down",
-                self.attempt
-            ))
-            .coded(LogCode::PostgresUnreachable)),
+            b'c' | b'C' | b'Z' => Err(self.ended_by_server()),
             b'N' => {
                 let notice = self.connection()?.notice(frame)?;
                 if notice.skips(&self.publication) {
@@ -132,6 +128,14 @@ impl Source {
             b'S' => Ok(Handled::Nothing),
             tag => Err(unexpected_tag(&self.attempt, tag)),
         }
+    }
+
+    pub(super) fn ended_by_server(&self) -> Failure {
+        Failure::retriable(format!(
+            "{}: the server has ended the stream; it is probably shutting down",
+            self.attempt
+        ))
+        .coded(LogCode::PostgresUnreachable)
     }
 
     fn handle_error(&mut self, frame: &Frame) -> Result<Handled, Failure> {

@@ -274,11 +274,13 @@ impl Source {
         if self.is_waiting_for_task() {
             return self.finish_streaming_task().await;
         }
-        if self.hold.is_busy() {
-            return self.hold.wait().await;
-        }
-        if self.replay.is_some() {
-            return Ok(());
+        if !self.omitted.awaits_stream() {
+            if self.hold.is_busy() {
+                return self.hold.wait().await;
+            }
+            if self.replay.is_some() {
+                return Ok(());
+            }
         }
         loop {
             let connection = self.connection.as_mut().ok_or_else(disconnected)?;

@@ -9,7 +9,9 @@ use super::omitted::Completion;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::postgres::row::Tuple;
-use crate::source::row::{Boundary, Change, Details, Event, LogicalMessage, Operation, Relation};
+use crate::source::row::{
+    Boundary, Change, Details, Event, LogicalMessage, Operation, Relation, ValueMarks,
+};
 
 /// A decoded event as ranges in the buffers; see [`Source::build_event`].
 pub(super) enum EventParts {
@@ -116,6 +118,12 @@ impl Source {
                 EventParts::CompletedInsert(_, Completion::Unread)
                     | EventParts::CompletedUpdate(_, _, Completion::Unread)
             ),
+            value_marks: match parts {
+                EventParts::CompletedInsert(..) | EventParts::CompletedUpdate(..) => {
+                    self.omitted.marks()
+                }
+                _ => ValueMarks::default(),
+            },
             has_vanished_value: matches!(
                 parts,
                 EventParts::CompletedInsert(_, Completion::Gone)

@@ -17,6 +17,8 @@ const REGISTRY_REMEDY: &str = "check the schema registry and the network; events
     delivery resumes automatically";
 const STANDBY_REMEDY: &str = "start the standby, or remove its slot from synchronized_standby_slots and \
     reload the server; delivery then resumes automatically";
+const LOCK_REMEDY: &str = "wait for that session's transaction, or end it; changes stay in postgres, and \
+    delivery resumes automatically";
 const SETUP_REMEDY: &str = "fix the reported problem, and the connector continues; a new slot \
     captures no change from before its creation has finished";
 const REPLAY_REMEDY: &str =
@@ -146,6 +148,17 @@ fn offset_wait(reporter: &Reporter, board: &Board, now: Now) -> Problem {
 }
 
 fn stream_wait(board: &Board, now: Now) -> Problem {
+    if let Some((since, cause)) = &board.source.lock_wait {
+        let title = "waiting for a locked table";
+        let wait = Problem::obstacle(
+            ProblemKind::Stream,
+            title,
+            LogCode::PostgresAwaited,
+            LOCK_REMEDY,
+        )
+        .caused_by(Some(cause.clone()));
+        return timed(wait, now.since(*since), vec![cause.to_string()]);
+    }
     let standby = board.source.standby_wait.as_ref();
     let (title, code, remedy) = match standby {
         Some(_) => (

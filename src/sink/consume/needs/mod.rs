@@ -217,10 +217,19 @@ fn missing_type(sink: &SinkConnector, event: &Event<'_>) -> Option<Diagnostic> {
     Some(problem)
 }
 
-/// A statement that mentions the placeholder is trusted to handle it.
+/// Whether the sink skips a change event whose placeholder a later record replaces. That also covers the null of a
+/// type without a placeholder. A statement that mentions the placeholder is trusted to handle it.
+pub(super) fn skips_replaced(sink: &SinkConnector) -> bool {
+    reads_values(sink) && !placeholder::is_mentioned_in(&sink.statement.sql)
+}
+
+fn reads_values(sink: &SinkConnector) -> bool {
+    sink.uses("payload") || sink.uses("value")
+}
+
 fn unhandled_placeholder(sink: &SinkConnector, event: &Event<'_>) -> Option<Diagnostic> {
-    let reads_values = sink.uses("payload") || sink.uses("value");
-    if !reads_values
+    if event.is_skipped
+        || !reads_values(sink)
         || !placeholder::is_in_json(event.payload.as_deref()?)
         || placeholder::is_mentioned_in(&sink.statement.sql)
     {

@@ -144,6 +144,18 @@ impl Hold {
         Some(self.window()?.spool.bytes(range))
     }
 
+    /// Visits the window's next messages, up to about `limit` bytes. Returns whether those are all.
+    pub(super) fn visit_messages(
+        &self,
+        limit: usize,
+        visit: impl FnMut(u64, &[u8]),
+    ) -> Result<bool, Failure> {
+        match self.window() {
+            Some(window) => window.spool.visit(limit, visit),
+            None => Ok(true),
+        }
+    }
+
     /// Whether the change being handled is part of an earlier insert.
     #[inline]
     pub(super) fn is_absorbed(&self) -> bool {

@@ -167,6 +167,21 @@ impl Spool {
         Ok((header, Cow::Owned(bytes)))
     }
 
+    /// Visits the next messages, up to about `limit` bytes. Returns whether those are all.
+    pub(super) fn visit(
+        &self,
+        limit: usize,
+        mut visit: impl FnMut(u64, &[u8]),
+    ) -> Result<bool, Failure> {
+        let mut place = self.place();
+        while place < self.length().min(self.place() + limit as u64) {
+            let (header, message) = self.message_at(place)?;
+            visit(header.lsn, &message);
+            place += (HEADER + header.length) as u64;
+        }
+        Ok(place == self.length())
+    }
+
     fn in_chunk(&self, start: usize) -> Option<(Header, Range<usize>)> {
         let header = Header::decode(self.chunk.get(start..)?)?;
         let range = start + HEADER..start + HEADER + header.length;

@@ -3,16 +3,19 @@
 //! Such an update stays in the buffer until its row was read. One query also answers the later updates of that
 //! table which have arrived, so a backlog is read in batches, and no event overtakes another.
 //!
-//! A query sees at least the update's transaction. If it sees a newer value, or no row, a later change of that key
-//! follows in the stream. So a value may be newer than its event, but the last record of a key is right.
-//! `publish/pipeline/vanished` covers the tables whose rows can go without a published delete.
+//! A query sees at least the update's transaction, and [`later`] finds out whether it has seen more. A value that a
+//! later change has written stays omitted if that change's record replaces the update's. Otherwise it is kept, so
+//! that the last record of a key is right, and is marked as newer. `publish/pipeline/vanished` covers the tables
+//! whose rows can go without a published delete.
 //!
 //! An update that brings its row into a row filter arrives as an insert, and omits the same values.
 //!
 //! A value that cannot be read although its row may exist stays omitted, and outdates the topic.
 
 mod columns;
+mod later;
 mod reader;
+mod replacing;
 mod statement;
 
 use std::collections::BTreeSet;
@@ -21,7 +24,9 @@ use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
 
-use self::reader::{Answer, Answers, IncompleteUpdate, RowValues, ValueReader};
+use self::later::{ChangePosition, Finding, LaterChanges, Question, key_bytes};
+use self::reader::{Answer, Answers, IncompleteUpdate, ReadOutcome, RowValues, ValueReader};
+use self::replacing::Replacing;
 use super::Source;
 use super::hold::Ahead;
 use super::in_progress::{join, spawn};
@@ -33,15 +38,12 @@ use crate::common::xid::Xid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::row::{Cell, OwnedTuple, Span, Tuple};
 use crate::source::pgoutput::{self, Message};
-use crate::source::row::Relation;
+use crate::source::row::{Relation, ValueMarks};
 use crate::source::{RuleNames, is_change_table};
 
 /// How many updates one query may answer, and among how many messages they are sought.
 const MAX_UPDATES: usize = 512;
 const MAX_MESSAGES: usize = 4_096;
-
-/// The size of the answers that may wait for the updates of other tables.
-const MAX_WAITING_BYTES: usize = 16 << 20;
 
 /// The OIDs of `text`, `char` and `varchar`, whose masks do not depend on the value.
 const MASKED_TYPES: [u32; 3] = [25, 1042, 1043];
@@ -57,8 +59,14 @@ pub(super) struct OmittedValues {
     reader: Option<ValueReader>,
     /// A task of its own, because a paused pipeline must not keep a table locked.
     reading: Option<AbortOnDropHandle<Reading>>,
+    /// See [`Source::lock_wait`].
+    lock_wait: Option<Diagnostic>,
+    later: Option<LaterChanges>,
+    /// That search waits for the connection's next message.
+    awaits_stream: bool,
     /// The row of the last [`Completion::Completed`].
     row: OwnedTuple,
+    marks: ValueMarks,
     /// The OIDs of the tables whose unread values have been logged.
     warned: BTreeSet<u32>,
 }
@@ -66,13 +74,16 @@ pub(super) struct OmittedValues {
 struct Reading {
     reader: ValueReader,
     oid: u32,
-    answers: Result<Answers, Failure>,
+    outcome: Result<ReadOutcome, Failure>,
 }
 
 struct StreamedTable {
     relation: Arc<Relation>,
     /// For each column, whether records depend on its value.
     is_needed: Vec<bool>,
+    /// The positions of the columns that identify a row.
+    key: Vec<usize>,
+    replacing: Replacing,
     /// The last transaction that has changed the table.
     xid: u32,
     /// The positions of the columns that this transaction has written in no row.
@@ -84,13 +95,13 @@ struct StreamedTable {
 pub(super) enum Completion {
     /// Yield it as it is: it lacks nothing.
     Unaffected,
-    /// Handle it again when its row was read.
+    /// Handle it again when its row was read, or more of the stream has arrived.
     Waiting,
     /// Yield [`OmittedValues::row`] in place of its new row.
     Completed,
     /// The same, but that row still lacks a value.
     Unread,
-    /// The same, but the values no longer exist, because the table has no such row.
+    /// The same, but the values no longer exist, because the table has no such row, and the stream has not shown why.
     Gone,
 }
 
@@ -103,13 +114,25 @@ impl OmittedValues {
             answers: FastMap::default(),
             reader: None,
             reading: None,
+            lock_wait: None,
+            later: None,
+            awaits_stream: false,
             row: OwnedTuple::default(),
+            marks: ValueMarks::default(),
             warned: BTreeSet::new(),
         }
     }
 
     pub(super) fn row(&self) -> Tuple<'_> {
         self.row.as_tuple()
+    }
+
+    pub(super) fn marks(&self) -> ValueMarks {
+        self.marks
+    }
+
+    pub(super) fn awaits_stream(&self) -> bool {
+        self.awaits_stream
     }
 
     pub(super) fn is_reading(&self) -> bool {
@@ -125,7 +148,21 @@ impl OmittedValues {
         self.reading = None;
         let reading = joined?;
         self.reader = Some(reading.reader);
-        self.answers.insert(reading.oid, reading.answers?);
+        self.lock_wait = None;
+        match reading.outcome? {
+            ReadOutcome::Locked(cause) => self.lock_wait = Some(cause),
+            ReadOutcome::Answers(answers) => {
+                // A partitioned table may leave its replica identity to its partitions.
+                if let Some(table) = self.tables.get_mut(&reading.oid)
+                    && !answers.key.is_empty()
+                    && table.key != answers.key
+                {
+                    table.key.clone_from(&answers.key);
+                    self.later = None;
+                }
+                self.answers.insert(reading.oid, answers);
+            }
+        }
         Ok(())
     }
 
@@ -137,20 +174,17 @@ impl OmittedValues {
     ) {
         let oid = relation.oid;
         self.answers.remove(&oid);
-        let bytes: usize = self.answers.values().map(|answers| answers.bytes).sum();
-        if bytes > MAX_WAITING_BYTES {
-            self.answers.clear();
-        }
+        let waiting_bytes = self.answers.values().map(|answers| answers.bytes).sum();
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => ValueReader::new(self.database.clone(), connector),
         };
         self.reading = Some(spawn(async move {
-            let answers = reader.read(&relation, &updates).await;
+            let outcome = reader.read(&relation, &updates, waiting_bytes).await;
             Reading {
                 reader,
                 oid,
-                answers,
+                outcome,
             }
         }));
     }
@@ -216,6 +250,13 @@ impl StreamedTable {
     }
 }
 
+/// Whether an insert or update has a record with its new row. An update with an old row may have changed the key, and
+/// is then published as an insert.
+fn is_published(connector: &SourceConnector, is_insert: bool, has_old_row: bool) -> bool {
+    let routing = &connector.routing;
+    (!is_insert && routing.update_events) || ((is_insert || has_old_row) && routing.insert_events)
+}
+
 /// The old row has a large value that belongs to the replica identity.
 fn sent_cell<'a>(old: Option<Tuple<'a>>, new: Tuple<'a>, column: usize) -> Cell<'a> {
     match (new.cell(column), old.map(|old| old.cell(column))) {
@@ -238,10 +279,17 @@ impl Source {
         self.omitted.is_enabled = false;
     }
 
+    /// Which lock keeps the stream from reading an update's large values, if one does.
+    pub(crate) fn lock_wait(&self) -> Option<&Diagnostic> {
+        self.omitted.lock_wait.as_ref()
+    }
+
     /// Takes the description of a table that is not selected, but may have been.
     pub(super) fn forget_for_omitted(&mut self, oid: u32) {
         self.omitted.answers.remove(&oid);
-        self.omitted.tables.remove(&oid);
+        if self.omitted.tables.remove(&oid).is_some() {
+            self.omitted.later = None;
+        }
     }
 
     /// Takes the description of a selected table.
@@ -270,6 +318,10 @@ impl Source {
         let table = StreamedTable {
             relation: Arc::clone(relation),
             is_needed: is_needed.collect(),
+            key: (0..relation.columns.len())
+                .filter(|&position| relation.columns[position].key)
+                .collect(),
+            replacing: Replacing::of(connector, relation),
             xid: match commit {
                 Some(commit) if has_changes => commit.xid,
                 _ => 0,
@@ -277,6 +329,7 @@ impl Source {
             untouched: Vec::new(),
         };
         self.omitted.tables.insert(relation.oid, table);
+        self.omitted.later = None;
     }
 
     /// Takes a change that omits nothing.
@@ -316,9 +369,10 @@ impl Source {
         old: Option<&Range<usize>>,
         new: &Range<usize>,
     ) -> Result<Completion, Failure> {
-        let (Some(table), Some(commit), Some((connector, _))) = (
+        self.omitted.awaits_stream = false;
+        let (Some(table), Some((xid, commit)), Some((connector, _))) = (
             self.omitted.tables.get(&oid),
-            self.transactions.current(),
+            self.transactions.open_commit(),
             &self.relations.routing,
         ) else {
             return Ok(Completion::Unaffected);
@@ -327,18 +381,30 @@ impl Source {
         let relation = Arc::clone(&table.relation);
         let old_row = old.map(|old| self.tuple(message, old));
         let lacking = table.lacking(old_row, self.tuple(message, new));
-        // An update with an old row may have changed the key, and is then published as an insert.
+        let key = key_bytes(&table.key, old_row, self.tuple(message, new));
         let may_move = is_insert || old.is_some();
         let omitted: &[usize] = if may_move { &[] } else { &lacking };
-        self.omitted.note_change(oid, commit.xid, omitted);
-        let routing = &connector.routing;
-        let is_published =
-            (!is_insert && routing.update_events) || (may_move && routing.insert_events);
-        if lacking.is_empty() || !is_published {
+        self.omitted.note_change(oid, xid, omitted);
+        if lacking.is_empty() || !is_published(&connector, is_insert, old.is_some()) {
             return Ok(Completion::Unaffected);
         }
+        let mut findings = Vec::new();
+        let answers = self.omitted.answers.get(&oid);
+        if let Some(version) = answers.and_then(|answers| answers.version(lsn)) {
+            let commit = commit.lsn;
+            let question = Question {
+                oid,
+                position: ChangePosition { commit, lsn },
+                key,
+                version,
+            };
+            match self.search_later_changes(&question, Xid::new(xid), &lacking)? {
+                Some(found) => findings = found,
+                None => return Ok(Completion::Waiting),
+            }
+        }
         let Some(answer) = self.omitted.take_answer(oid, lsn) else {
-            let updates = self.incomplete_updates(oid, Xid::new(commit.xid))?;
+            let updates = self.incomplete_updates(&connector, oid, Xid::new(xid))?;
             if updates.first().is_none_or(|update| update.lsn != lsn) {
                 return Err(Failure::internal(format!(
                     "{}: an update is missing from the buffer",
@@ -348,21 +414,38 @@ impl Source {
             self.omitted.start_reading(connector, relation, updates);
             return Ok(Completion::Waiting);
         };
+        let is_replaced = findings.contains(&Finding::Replaced);
+        let is_unknown = findings.contains(&Finding::Unknown);
+        let wanted: Vec<usize> = (0..lacking.len())
+            .filter(|&index| findings.get(index) != Some(&Finding::Replaced))
+            .map(|index| lacking[index])
+            .collect();
+        self.omitted.marks = ValueMarks {
+            is_replaced,
+            may_be_newer: false,
+        };
         let values = match answer {
             Answer::Gone => {
-                self.omitted.row = completed(self.tuple(message, new), &lacking, None);
+                self.omitted.row = completed(self.tuple(message, new), &wanted, None);
+                if is_replaced {
+                    return Ok(Completion::Completed);
+                }
+                // Its delete may lie beyond the search. The value is lost in any case, and must not stop a sink.
+                let table = self.omitted.tables.get(&oid);
+                self.omitted.marks.is_replaced =
+                    is_unknown && table.is_some_and(|table| table.replacing.deletes);
                 return Ok(Completion::Gone);
             }
             Answer::Row(values) => Some(values),
-            Answer::RowBeforeCommit(values)
-                if self.omitted.is_untouched(oid, commit.xid, &lacking) =>
-            {
+            Answer::RowBeforeCommit(values) if self.omitted.is_untouched(oid, xid, &lacking) => {
                 Some(values)
             }
             Answer::RowBeforeCommit(_) | Answer::Unreadable => None,
         };
-        let row = completed(self.tuple(message, new), &lacking, values.as_ref());
-        let is_complete = lacking
+        self.omitted.marks.may_be_newer =
+            values.is_some() && (is_unknown || findings.contains(&Finding::Overwritten));
+        let row = completed(self.tuple(message, new), &wanted, values.as_ref());
+        let is_complete = wanted
             .iter()
             .all(|&column| row.as_tuple().cell(column) != Cell::Unchanged);
         self.omitted.row = row;
@@ -375,7 +458,12 @@ impl Source {
 
     /// The update being handled, which belongs to the transaction `xid`, and the later ones of its table that
     /// lack a value, as far as they have arrived.
-    fn incomplete_updates(&self, oid: u32, mut xid: Xid) -> Result<Vec<IncompleteUpdate>, Failure> {
+    fn incomplete_updates(
+        &self,
+        connector: &SourceConnector,
+        oid: u32,
+        mut xid: Xid,
+    ) -> Result<Vec<IncompleteUpdate>, Failure> {
         let mut updates = Vec::new();
         let Some(table) = self.omitted.tables.get(&oid) else {
             return Ok(updates);
@@ -418,7 +506,9 @@ impl Source {
             let new = Tuple::new(bytes, spans.get(new_spans).unwrap_or_default());
             let old = old_spans.map(|old| Tuple::new(bytes, spans.get(old).unwrap_or_default()));
             let lacking = table.lacking(old, new);
-            if lacking.is_empty() {
+            if lacking.is_empty()
+                || !is_published(connector, bytes.starts_with(b"I"), old.is_some())
+            {
                 continue;
             }
             let cells = (0..new.len()).map(|column| sent_cell(old, new, column));

@@ -10,7 +10,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
+use super::later::RowVersion;
 use super::statement::{Preparation, ValueStatement};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::xid::Xid;
@@ -18,22 +20,26 @@ use crate::config::{Database, SourceConnector};
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 use crate::postgres::{
-    Connection, Doing, LockTimeout, LockWait, Purpose, Session, is_lock_conflict, is_unknown_table,
-    sqlstate,
+    self, Connection, Doing, LockTimeout, LockWait, Purpose, Session, exclusive_locks,
+    is_lock_conflict, is_unknown_table, sqlstate,
 };
-use crate::source::incremental::{Key, is_transient};
+use crate::source::incremental::{Key, WalEnd, is_transient};
 use crate::source::row::Relation;
 use crate::source::server::synchronous;
+use crate::source::slot::replication::first;
 
 const ATTEMPT: &str = "read the large values that an update omits";
 
 /// No lock outlasts the timeout. Statistics may be missing, and a sequential scan would compare each row with
-/// each key.
+/// each key. The walsender prints money in the default locale.
 const SETTINGS: &str = "SET statement_timeout = '30s'; SET jit = off; SET enable_seqscan = off; \
-    SET row_security = on; SET default_transaction_isolation = 'read committed'";
+    SET row_security = on; SET default_transaction_isolation = 'read committed'; RESET lc_monetary";
 
 /// A query for several rows is abandoned at this size, and aims at half of it.
 const MAX_BYTES: usize = 8 << 20;
+
+/// The size of the answers that may wait for the updates of other tables.
+const MAX_WAITING_BYTES: usize = 2 * MAX_BYTES;
 
 /// The rows of a table's first query, and the factor by which the next may have more.
 const FIRST_ROWS: usize = 8;
@@ -72,6 +78,19 @@ pub(super) struct RowValues {
     positions: Vec<(usize, usize)>,
 }
 
+impl Answer {
+    /// The transaction or subtransaction that has written the row, if that is known.
+    fn writer(&self) -> Option<Xid> {
+        let (Self::Row(values) | Self::RowBeforeCommit(values)) = self else {
+            return None;
+        };
+        let Cell::Text(text) = values.row.as_tuple().cell(0) else {
+            return None;
+        };
+        str::from_utf8(text).ok()?.parse().ok().map(Xid::new)
+    }
+}
+
 impl RowValues {
     /// [`Cell::Unchanged`] if that column of the relation was not read.
     pub(super) fn cell(&self, column: usize) -> Cell<'_> {
@@ -86,9 +105,30 @@ impl RowValues {
 pub(super) struct Answers {
     pub(super) by_lsn: HashMap<u64, Answer>,
     pub(super) bytes: usize,
+    /// The positions of the columns by which the rows were found; empty without a query.
+    pub(super) key: Vec<usize>,
+    /// See [`RowVersion::read_at`].
+    read_at: Option<u64>,
+}
+
+pub(super) enum ReadOutcome {
+    Answers(Answers),
+    /// The read must be repeated, because another session has locked the table.
+    Locked(Diagnostic),
 }
 
 impl Answers {
+    /// The version of the row that answers the update at `lsn`. `None` if there is no answer, or it is unreadable.
+    pub(super) fn version(&self, lsn: u64) -> Option<RowVersion> {
+        match self.by_lsn.get(&lsn)? {
+            Answer::Unreadable => None,
+            answer => Some(RowVersion {
+                writer: answer.writer(),
+                read_at: self.read_at,
+            }),
+        }
+    }
+
     fn without_rows(updates: &[IncompleteUpdate], answer: fn() -> Answer) -> Self {
         Self {
             by_lsn: updates
@@ -96,6 +136,8 @@ impl Answers {
                 .map(|update| (update.lsn, answer()))
                 .collect(),
             bytes: 0,
+            key: Vec::new(),
+            read_at: None,
         }
     }
 }
@@ -109,6 +151,9 @@ pub(super) struct ValueReader {
     statements: HashMap<u32, Box<ValueStatement>>,
     /// By OID, the most rows of a table's next query.
     limits: HashMap<u32, usize>,
+    wal_end: WalEnd,
+    /// Since the last answers.
+    lock_wait: Option<LockWait>,
 }
 
 /// What queries see of the updates' transactions.
@@ -145,15 +190,26 @@ impl ValueReader {
             renewed: Instant::now(),
             statements: HashMap::new(),
             limits: HashMap::new(),
+            wal_end: WalEnd::default(),
+            lock_wait: None,
         }
     }
 
-    /// Waits for as long as the first update's commit is invisible, or its table is locked.
+    /// Waits for as long as the first update's commit is invisible. Other tables' answers of `waiting_bytes` are in
+    /// memory.
     pub(super) async fn read(
         &mut self,
         relation: &Arc<Relation>,
-        updates: &[IncompleteUpdate],
-    ) -> Result<Answers, Failure> {
+        mut updates: &[IncompleteUpdate],
+        waiting_bytes: usize,
+    ) -> Result<ReadOutcome, Failure> {
+        if let Some(lock_wait) = &mut self.lock_wait {
+            sleep(lock_wait.next_pause()).await;
+        }
+        let room = MAX_WAITING_BYTES.saturating_sub(waiting_bytes);
+        if room == 0 {
+            updates = &updates[..updates.len().min(1)];
+        }
         if self.renewed.elapsed() > CONNECTION_LIFETIME {
             self.connection = None;
             self.statements.clear();
@@ -169,17 +225,52 @@ impl ValueReader {
         {
             readable = &updates[..end];
         }
-        let mut lock_wait = LockWait::new(None);
-        loop {
-            match self.try_read(relation, readable, &commits).await {
-                Ok(Some(answers)) => return Ok(answers),
+        let mut answers = loop {
+            match self.try_read(relation, readable, &commits, room).await {
+                Ok(Some(answers)) => break answers,
                 Ok(None) => sleep(MIN_PAUSE).await,
-                Err(failure) if commits.may_await_walpost && is_lock_conflict(&failure) => {
-                    return Ok(Answers::without_rows(readable, || Answer::Unreadable));
+                Err(failure) if !is_lock_conflict(&failure) => return Err(failure),
+                Err(_) if commits.may_await_walpost => {
+                    break Answers::without_rows(readable, || Answer::Unreadable);
                 }
-                Err(failure) => lock_wait.retry_after(failure).await?,
+                Err(_) => {
+                    self.lock_wait.get_or_insert_with(|| LockWait::new(None));
+                    return self.describe_lock(relation).await.map(ReadOutcome::Locked);
+                }
             }
+        };
+        self.lock_wait = None;
+        let has_other_writer = readable.iter().any(|update| {
+            answers
+                .version(update.lsn)
+                .is_some_and(|version| version.writer != Some(update.xid))
+        });
+        if has_other_writer {
+            let mut wal_end = std::mem::take(&mut self.wal_end);
+            let connection = self.connect().await?;
+            answers.read_at = Some(wal_end.read(connection).await?);
+            wal_end.request_flush(connection).await?;
+            self.wal_end = wal_end;
         }
+        Ok(ReadOutcome::Answers(answers))
+    }
+
+    async fn describe_lock(&mut self, relation: &Relation) -> Result<Diagnostic, Failure> {
+        let sql = format!(
+            "{} ORDER BY granted DESC, pid LIMIT 1",
+            exclusive_locks([relation.oid].into_iter())
+        );
+        let connection = self.connect().await?;
+        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        let session = match first(&rows, 0) {
+            Some(pid) => format!("the session with pid {pid}"),
+            None => "another session".to_owned(),
+        };
+        Ok(Diagnostic::new(format!(
+            "an update of {}.{} omits a large value, and {session} holds or awaits an exclusive lock on that \
+             table, for example in a migration",
+            relation.schema, relation.table
+        )))
     }
 
     async fn connect(&mut self) -> Result<&mut Connection, Failure> {
@@ -193,7 +284,9 @@ impl ValueReader {
                         .query(ATTEMPT, Doing::Anything, statement)
                         .await?;
                 }
-                let settings = format!("{}; {SETTINGS}", LockTimeout::Long.for_session());
+                // Those statements may have changed the text formats, but not the walsender's.
+                let lock_timeout = LockTimeout::Long.for_session();
+                let settings = format!("{}; {lock_timeout}; {SETTINGS}", postgres::SETTINGS);
                 connection
                     .query(ATTEMPT, Doing::Anything, &settings)
                     .await?;
@@ -205,7 +298,7 @@ impl ValueReader {
 
     async fn wait_for_commit(&mut self, updates: &[IncompleteUpdate]) -> Result<Commits, Failure> {
         let sql = invisible_commits(updates);
-        let first = updates.first().map_or(Xid::INVALID, |update| update.xid);
+        let awaited = updates.first().map_or(Xid::INVALID, |update| update.xid);
         let began = Instant::now();
         let mut has_warned = false;
         loop {
@@ -231,14 +324,14 @@ impl ValueReader {
                     commits.may_await_walpost = is_standby.as_deref() == Some("t");
                 }
             }
-            if commits.may_await_walpost || !commits.invisible.contains(&first) {
+            if commits.may_await_walpost || !commits.invisible.contains(&awaited) {
                 return Ok(commits);
             }
             if !has_warned && began.elapsed() > LONG_WAIT {
                 has_warned = true;
                 warn!(
                     LogCode::ReplicaAwaited,
-                    xid = first.as_u32(),
+                    xid = awaited.as_u32(),
                     "an update omits a large value that cannot be read yet, because its commit waits for a \
                      synchronous standby; the stream continues when that commit is visible"
                 );
@@ -253,6 +346,7 @@ impl ValueReader {
         relation: &Arc<Relation>,
         updates: &[IncompleteUpdate],
         commits: &Commits,
+        room: usize,
     ) -> Result<Option<Answers>, Failure> {
         let oid = relation.oid;
         let known = self.statements.remove(&oid);
@@ -278,7 +372,9 @@ impl ValueReader {
             }
         };
         let limit = self.limits.get(&oid).copied().unwrap_or(FIRST_ROWS);
-        let batch = Batch::new(&statement, updates, limit);
+        // A query takes a share of the free memory, so that no answer has to be dropped.
+        let share = (limit * room / MAX_WAITING_BYTES).max(1);
+        let batch = Batch::new(&statement, updates, share);
         let updates = &updates[..batch.keys.len()];
         let Some(sql) = &batch.sql else {
             // The statement is not kept, because no query has shown that it still applies.
@@ -294,8 +390,14 @@ impl ValueReader {
                 self.limits
                     .insert(oid, fitting.unwrap_or(most).clamp(1, most));
                 let by_lsn = batch.answers(&statement, updates, rows, commits);
+                let key = statement.key_positions();
                 self.statements.insert(oid, statement);
-                Ok(Some(Answers { by_lsn, bytes }))
+                Ok(Some(Answers {
+                    by_lsn,
+                    bytes,
+                    key,
+                    read_at: None,
+                }))
             }
             Ok(Fetched::TooLarge) => {
                 self.limits.insert(oid, batch.key_count.div_ceil(4));
@@ -434,7 +536,7 @@ impl Batch {
                             .columns
                             .iter()
                             .copied()
-                            .zip(0..)
+                            .zip(1..)
                             .filter(|&(column, _)| statement.has_column(column, update.xid))
                             .collect(),
                     };

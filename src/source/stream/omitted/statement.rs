@@ -33,6 +33,8 @@ pub(super) struct ValueStatement {
     key: Vec<KeyPart>,
     /// Locks the table, and then returns whether the statement still applies.
     check: String,
+    /// The expression for a row's `xmin`, which privileges on single columns do not cover.
+    writer: &'static str,
     /// The published rows, as the end of a query.
     rows: String,
     /// The table that the query names, which may be the root of a partition.
@@ -113,6 +115,7 @@ impl ValueStatement {
                 version(oid),
                 shows_all_rows(reader.oid)
             ),
+            writer: if reader.may_select { "xmin" } else { "NULL" },
             rows: format!("FROM {} WHERE ({filter})", rows_through(table, reader)),
             reader: reader.clone(),
         })))
@@ -137,6 +140,13 @@ impl ValueStatement {
         Some(key)
     }
 
+    /// The positions of the key's columns in the relation, in their order there.
+    pub(super) fn key_positions(&self) -> Vec<usize> {
+        let mut positions: Vec<usize> = self.key.iter().map(|part| part.position).collect();
+        positions.sort_unstable();
+        positions
+    }
+
     /// The key in a row of [`ValueStatement::select`], whose values precede it.
     pub(super) fn selected_key(&self, row: Tuple<'_>) -> Key {
         let (_, key) = row.split_last(self.key.len());
@@ -149,7 +159,7 @@ impl ValueStatement {
     }
 
     /// Statements for one transaction. The first row says whether they still apply, and the others have the
-    /// `columns` and the key of each published row among the `keys`.
+    /// `xmin`, the `columns` and the key of each published row among the `keys`.
     pub(super) fn select(&self, columns: &[usize], keys: &[&Key]) -> String {
         let names: Vec<String> = columns
             .iter()
@@ -159,8 +169,9 @@ impl ValueStatement {
             .collect();
         let conditions: Vec<String> = keys.iter().map(|key| self.has_key(key)).collect();
         format!(
-            "{}; SELECT {} {} AND ({})",
+            "{}; SELECT {}, {} {} AND ({})",
             self.check,
+            self.writer,
             names.join(", "),
             self.rows,
             conditions.join(" OR ")
