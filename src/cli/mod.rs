@@ -178,11 +178,12 @@ pub(crate) enum Command {
     /// runs the connectors in their config topic, and keeps running when they fail.
     #[command(after_help = EXIT_CODES)]
     Run {
-        /// Keep the process running after a gap, a poison event or a hidden value has stopped its last connector.
+        /// Keep the process running after an error has stopped its last connector.
         ///
         /// The process stays live and unready, and serves the status, the web UI and the metrics. The
         /// connector stays failed until you restart it or the process. At shutdown, the exit code is that of
-        /// the failure. The option has no effect in cluster mode.
+        /// the failure. If the connector has not run yet, only a gap, a poison event or a hidden value keeps the
+        /// process. The option has no effect in cluster mode.
         #[arg(long)]
         keep_running: bool,
         #[command(flatten)]

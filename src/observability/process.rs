@@ -116,6 +116,13 @@ impl Observability {
         }
     }
 
+    /// Whether connector `name` has got past its start since it was added, if only as a standby.
+    pub(crate) fn has_run(&self, name: &str) -> bool {
+        self.connectors()
+            .iter()
+            .any(|reporter| reporter.about.name == name && reporter.board.lock().has_run)
+    }
+
     /// Whether connector `name` could miss an event that is committed now. A wait for a table does
     /// not count, because a client may run its migrations only once the task is running.
     pub(crate) fn awaits_slot(&self, name: &str) -> bool {

@@ -87,8 +87,8 @@ impl Fleet {
         }
     }
 
-    /// Sets whether a connector that a gap, a poison event or a hidden value has stopped keeps the process
-    /// alive, and whether the slots of failed sources are measured. Call it before adding a connector.
+    /// Sets whether a failed connector that [`awaits_operator`] keeps the process alive, and whether the slots of
+    /// failed sources are measured. Call it before adding a connector.
     ///
     /// Such a connector outweighs another that fails differently. After an exit, a service manager
     /// would start both again, and that retry could pass a restore or repeat a snapshot.
@@ -223,9 +223,10 @@ impl Fleet {
                 .iter()
                 .map(|member| member.state.borrow().clone())
                 .collect();
-            if states
+            if members
                 .iter()
-                .all(|state| state.allows_exit(is_shutting_down, self.keeps_running))
+                .zip(&states)
+                .all(|(member, state)| self.allows_exit(member, state, is_shutting_down))
             {
                 return states
                     .iter()
@@ -253,8 +254,22 @@ impl Fleet {
                 },
                 _ => member.state.borrow().clone(),
             };
-            state.allows_exit(is_shutting_down, self.keeps_running)
+            self.allows_exit(member, &state, is_shutting_down)
         })
+    }
+
+    /// Whether a connector in `state` lets the process exit. A stopped connector does so only
+    /// during shutdown, as does one that awaits an operator if the process keeps running.
+    fn allows_exit(&self, member: &Member, state: &RunState, is_shutting_down: bool) -> bool {
+        match state {
+            RunState::Running | RunState::Paused => false,
+            RunState::Stopped => is_shutting_down,
+            RunState::Failed { class, code, .. } if self.keeps_running => {
+                let has_run = self.observability.has_run(&member.name);
+                is_shutting_down || !awaits_operator(*class, *code, has_run)
+            }
+            RunState::Failed { .. } | RunState::Finished => true,
+        }
     }
 
     async fn send_command(&self, name: &str, command: LifecycleCommand) -> Result<(), Failure> {
@@ -282,21 +297,6 @@ impl RunState {
         matches!(self, RunState::Running | RunState::Paused)
     }
 
-    /// Whether a connector in this state lets the process exit. A stopped connector does so only
-    /// during shutdown, as does one that awaits an operator if the process `keeps_running`.
-    fn allows_exit(&self, is_shutting_down: bool, keeps_running: bool) -> bool {
-        match self {
-            RunState::Running | RunState::Paused => false,
-            RunState::Stopped => is_shutting_down,
-            RunState::Failed { class, code, .. }
-                if keeps_running && awaits_operator(*class, *code) =>
-            {
-                is_shutting_down
-            }
-            RunState::Failed { .. } | RunState::Finished => true,
-        }
-    }
-
     fn exit_code(&self) -> u8 {
         match self {
             RunState::Failed { class, .. } => class.exit_code(),
@@ -305,10 +305,11 @@ impl RunState {
     }
 }
 
-/// Whether only an operator may restart a connector after such a failure. A migration can cause a stop before a hidden
-/// value at any time, unlike other errors of the configuration.
-fn awaits_operator(class: Class, code: LogCode) -> bool {
-    matches!(class, Class::Gap | Class::Poison) || code == LogCode::ColumnRuleMismatch
+/// Whether only an operator may restart a connector after such a failure. Before the connector `has_run` in this process,
+/// other errors are mistakes of the deployment, which an exit shows best. A gap, a poison event and a migration that
+/// stops the connector before a hidden value can precede any start.
+fn awaits_operator(class: Class, code: LogCode, has_run: bool) -> bool {
+    has_run || matches!(class, Class::Gap | Class::Poison) || code == LogCode::ColumnRuleMismatch
 }
 
 /// Owns one connector's thread: executes lifecycle commands in order, and records how the thread
@@ -446,8 +447,15 @@ impl Supervisor {
             return;
         }
         let assignment = &self.assignment;
+        let name = assignment.connector.name();
         let _span = assignment.span().entered();
-        if awaits_operator(failure.class(), failure.code()) {
+        // A thread that has panicked would otherwise remain streaming and ready in the status.
+        if self.observability.failure(name).is_none() {
+            self.telemetry
+                .failed(failure.code(), failure.class(), failure.diagnostic());
+        }
+        let has_run = self.observability.has_run(name);
+        if awaits_operator(failure.class(), failure.code(), has_run) {
             info!(
                 "the process keeps running (--keep-running); the connector stays failed until you \
                  restart it or the process"
@@ -666,23 +674,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_gap_a_poison_event_or_a_hidden_value_keeps_the_process_running_and_only_on_request() {
+    fn before_a_run_only_a_gap_a_poison_event_or_a_hidden_value_awaits_an_operator() {
         for class in Class::ALL {
-            let error = String::new();
             let code = LogCode::CauseUnknown;
-            let failed = RunState::Failed { class, code, error };
-            let stays = [3, 4].contains(&failed.exit_code());
-            assert_eq!(failed.allows_exit(false, true), !stays, "{class:?}");
-            assert!(failed.allows_exit(true, true), "{class:?}");
-            assert!(failed.allows_exit(false, false), "{class:?}");
+            let stays = [3, 4].contains(&class.exit_code());
+            assert_eq!(awaits_operator(class, code, false), stays, "{class:?}");
+            assert!(awaits_operator(class, code, true), "{class:?}");
         }
-        let hidden_value = RunState::Failed {
-            class: Class::Config,
-            code: LogCode::ColumnRuleMismatch,
-            error: String::new(),
-        };
-        assert!(!hidden_value.allows_exit(false, true));
-        assert!(hidden_value.allows_exit(false, false));
-        assert!(RunState::Finished.allows_exit(false, true));
+        let hidden_value = LogCode::ColumnRuleMismatch;
+        assert!(awaits_operator(Class::Config, hidden_value, false));
     }
 }

@@ -1,4 +1,4 @@
-//! With `run --keep-running`, the process outlives a gap or a poison event of its last connector.
+//! With `run --keep-running`, the process outlives the failure of its last connector.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -226,6 +226,28 @@ fn a_failed_sink_outweighs_other_failures_which_alone_end_the_process() {
     restart(&mut walpost, &view.name);
     expect_effects(&mut scene, 3);
     assert_eq!(walpost.terminate().0, Some(2));
+}
+
+#[test]
+fn any_failure_of_a_connector_that_has_run_keeps_the_process() {
+    let mut scene = sink::scene("stay");
+    let writer = Writer::new(&scene, 1);
+    let view = sink::sink(&scene, EFFECT);
+    let mut walpost = start_with(&scene.worker(), &[&view], &[]);
+    writer.events(1, 1);
+    expect_effects(&mut scene, 1);
+    scene.sql("alter table effect rename status to state");
+    writer.events(2, 2);
+    let problem = wait_failed(&mut walpost, &view.name).to_string();
+    assert!(problem.contains("status"), "{problem}");
+
+    // A restart that fails at once does not end the process either.
+    restart(&mut walpost, &view.name);
+    wait_failed(&mut walpost, &view.name);
+    scene.sql("alter table effect rename state to status");
+    restart(&mut walpost, &view.name);
+    expect_effects(&mut scene, 2);
+    walpost.stop();
 }
 
 #[test]
