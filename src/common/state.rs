@@ -40,7 +40,7 @@ pub(crate) enum Target {
 pub(crate) enum RunState {
     /// Working, or retrying.
     Running,
-    /// Paused. It keeps its slot, so no standby takes over.
+    /// Paused. It keeps a slot that it holds, so no standby takes over, but does not claim one.
     Paused,
     /// Stopped. A standby may take over.
     Stopped,

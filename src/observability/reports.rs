@@ -90,6 +90,8 @@ pub(crate) enum State {
     Reconciling,
     /// An operator has paused the connector. A paused source keeps its replication slot.
     Paused,
+    /// An operator has paused a source that did not hold its slot, or has lost it since. Another process may take it.
+    PausedWithoutSlot,
     /// A retriable error has ended the connector's last attempt, and it is waiting for the next.
     Retrying {
         /// The message of the error that has ended the last attempt.

@@ -7,8 +7,9 @@ use super::commit::forced_commits::Aborted;
 use super::context::{Context, Learned};
 use super::retry::Reason;
 use super::startup::{Started, start};
+use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
-use crate::observability::TransportStatus;
+use crate::observability::{SlotRole, Telemetry, TransportStatus};
 use crate::postgres::is_missing_publication;
 use crate::producer::{Producer, producer_options};
 
@@ -16,6 +17,8 @@ use crate::producer::{Producer, producer_options};
 pub(super) enum AttemptEnd {
     /// A shutdown was requested, or nothing is left to do. `Some` is the result of `walpost recover`.
     Finished(Option<Box<Recovered>>),
+    /// An operator has paused the connector before it was active. The attempt has released all that it held.
+    Paused,
     Failed {
         reason: Reason,
         failure: Failure,
@@ -27,10 +30,12 @@ pub(super) enum AttemptEnd {
 /// Runs to a clean stop, or to the first error.
 pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> AttemptEnd {
     let stop = context.control.stop.clone();
-    // Nothing is confirmed before the stream runs, so a shutdown may cancel startup at any point.
+    let paused = paused_before_active(context.control.clone(), context.telemetry.clone());
+    // Nothing is confirmed before the stream runs, so a shutdown or a pause may cancel startup at any point.
     // Creating a slot can wait hours for an open transaction, and a request can take minutes.
     let started = tokio::select! {
         biased;
+        () = paused => return AttemptEnd::Paused,
         started = start(context, learned) => started,
         () = stop.cancelled() => {
             info!("shutdown requested before streaming started");
@@ -53,6 +58,14 @@ pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> Attempt
         reason: Reason::of(&failure, context.observers.horizon.current().0),
         failure,
         aborted,
+    }
+}
+
+/// Resolves if the connector is paused before it publishes rows or streams. A paused process that went on to take the
+/// slot or the setup lock, or to fence another producer, would keep every other process from delivering.
+async fn paused_before_active(mut control: Control, telemetry: Telemetry) {
+    while !control.is_paused() || telemetry.role() == SlotRole::Active {
+        control.pause_changed().await;
     }
 }
 

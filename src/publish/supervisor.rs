@@ -23,7 +23,7 @@ use crate::common::error::{Failure, Restart};
 use crate::common::log::{LogCode, error, warn};
 use crate::config::{Definition, OffsetStorage, SourceConnector, Worker, poison_advice};
 use crate::kafka::MISSING_KEY_ADVICE;
-use crate::observability::{About, Direction, Observability, State, Telemetry};
+use crate::observability::{About, Direction, Observability, State, Telemetry, Trouble};
 use crate::outbound::backoff::Backoff;
 use crate::postgres::report_blocked_sessions;
 use crate::start::{RecoverOptions, slot_owner};
@@ -205,6 +205,19 @@ async fn run_attempts(
                 failure,
                 aborted,
             } => (reason, failure, aborted),
+            AttemptEnd::Paused => {
+                let stop = &context.control.stop;
+                if stop
+                    .run_until_cancelled(wait_for_resume(context))
+                    .await
+                    .is_some()
+                {
+                    continue;
+                }
+                report_stopped(context).await;
+                info!("stopped while paused");
+                return Ok(None);
+            }
             AttemptEnd::Finished(recovered) => {
                 report_stopped(context).await;
                 info!("stopped");
@@ -262,6 +275,19 @@ async fn run_attempts(
             }
             Next::Fail => return Err(give_up(context, failure)),
         }
+    }
+}
+
+async fn wait_for_resume(context: &Context) {
+    info!("paused without the slot, which another process may take");
+    // The pause may have interrupted the setup.
+    context.telemetry.trouble(Trouble::SetUp, None);
+    context.telemetry.state(State::PausedWithoutSlot);
+    // No process may be left to measure the retained WAL, and a failover can happen during the pause.
+    context.monitor.set_server(&context.configured);
+    let mut control = context.control.clone();
+    while control.is_paused() {
+        control.pause_changed().await;
     }
 }
 

@@ -74,7 +74,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
     let state = board.current_state();
     if matches!(
         state,
-        State::Standby { .. } | State::Stopped { class: None, .. }
+        State::Standby { .. } | State::PausedWithoutSlot | State::Stopped { class: None, .. }
     ) {
         return;
     }

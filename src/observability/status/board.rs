@@ -7,6 +7,7 @@ use super::concerns::ConcernKind;
 use super::history::{History, LagPoint};
 use super::lasting::ListedLosses;
 use super::reconciliation::ReconciliationRun;
+use super::role::SlotRole;
 use super::servers::Servers;
 use super::sink::SinkBoard;
 use super::source::SourceFigures;
@@ -37,6 +38,8 @@ pub(in crate::observability) struct Board {
     pub(super) run: Option<Now>,
     /// When a run began that has yet to report a state.
     pub(in crate::observability) next_run: Option<Now>,
+    /// Whether any run has got past its start.
+    pub(in crate::observability) has_run: bool,
     /// When the connector's current series of starts and retries began; `None` in all other states.
     interrupted_since: Option<Instant>,
     /// The steps that any start of the connector has reached.
@@ -82,6 +85,7 @@ impl Board {
             state_since: now.monotonic,
             run: None,
             next_run: None,
+            has_run: false,
             interrupted_since: Some(now.monotonic),
             startup_steps: Vec::new(),
             acknowledged: 0,
@@ -118,6 +122,7 @@ impl Board {
             } => self.set_last_error(*class, error, now),
             _ => {}
         }
+        self.has_run |= SlotRole::of(&state) != SlotRole::None || state == State::Reconciling;
         self.track_unresolved_error(&state, now);
         self.end_table_wait(now);
         let lasted = self.state_age(now);
@@ -125,7 +130,9 @@ impl Board {
         match state {
             State::Starting => self.blocked = None,
             // The active process delivers what was pending here.
-            State::Standby { .. } => self.delivery = StallTimer::default(),
+            State::Standby { .. } | State::PausedWithoutSlot => {
+                self.delivery = StallTimer::default()
+            }
             State::Stopped { .. } => self.sink.stop(),
             _ => {}
         }
@@ -187,7 +194,9 @@ impl Board {
                     acknowledged: self.acknowledged,
                 });
             }
-            (_, State::Stopped { .. } | State::Standby { .. }) => self.unresolved = None,
+            (_, State::Stopped { .. } | State::Standby { .. } | State::PausedWithoutSlot) => {
+                self.unresolved = None
+            }
             _ => {}
         }
     }

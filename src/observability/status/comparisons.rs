@@ -177,7 +177,10 @@ impl Comparisons {
     /// another process may verify from then on. A standby also discards the possible losses that await
     /// a comparison.
     pub(in crate::observability) fn enter(&mut self, state: &State) {
-        if matches!(state, State::Standby { .. } | State::Stopped { .. }) {
+        if matches!(
+            state,
+            State::Standby { .. } | State::PausedWithoutSlot | State::Stopped { .. }
+        ) {
             self.verification = None;
         }
         if matches!(state, State::Standby { .. }) {

@@ -9,8 +9,8 @@ pub(crate) enum SlotRole {
     Active,
     /// Another process holds the replication slot, and this process waits to take over.
     Standby,
-    /// The connector is neither active nor a standby: it is starting, retrying, reconciling or
-    /// stopped.
+    /// The connector is neither active nor a standby: it is starting, retrying, reconciling,
+    /// stopped, or paused without its slot.
     None,
 }
 
@@ -23,6 +23,7 @@ impl SlotRole {
             State::Standby { .. } => SlotRole::Standby,
             State::Starting
             | State::Reconciling
+            | State::PausedWithoutSlot
             | State::Retrying { .. }
             | State::Stopped { .. } => SlotRole::None,
         }
@@ -43,7 +44,7 @@ pub(crate) fn state_label(state: &State) -> &'static str {
         State::Standby { .. } => "standby",
         State::Snapshotting => "snapshotting",
         State::Streaming => "streaming",
-        State::Paused => "paused",
+        State::Paused | State::PausedWithoutSlot => "paused",
         State::Reconciling => "reconciling",
         State::Retrying { .. } => "retrying",
         State::Stopping => "stopping",

@@ -175,7 +175,7 @@ impl SourceBoard {
             self.received_at = now.monotonic;
         }
         match next {
-            State::Standby { .. } => {
+            State::Standby { .. } | State::PausedWithoutSlot => {
                 // The active process delivers what was pending here.
                 self.progress = Progress::default();
                 self.queue = Queue::default();

@@ -356,8 +356,8 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     let states: Value = serde_json::from_str(&states).unwrap();
     assert_eq!(states[&name]["status"]["tasks"][0]["state"], "RUNNING");
     assert_eq!(resting.walsender(), None);
-    wait::until("the paused one keeps its slot", wait::SOON, || {
-        waiting.walsender().is_some()
+    wait::until("the paused one leaves its slot free", wait::SOON, || {
+        waiting.walsender().is_none()
     });
     waiting.event("k", 1);
     // What changes under the one is valid under the other.
@@ -365,6 +365,7 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     resting.event("k", 1);
     resting.tail("order").at_least(1);
     flows();
+    assert_eq!(waiting.walsender(), None);
     assert!(waiting.records("order").is_empty(), "and reads nothing");
     if kills {
         walpost.kill();

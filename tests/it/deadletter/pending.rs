@@ -118,6 +118,8 @@ fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
     let direct = path(&mut walpost).replace("dead-letters", "");
     let port = walpost.port();
     let direct = |method, verb: &str| http::send(port, method, &format!("{direct}{verb}"), &[], "");
+    // Only a process that holds the slot can store the count.
+    walpost.wait_streaming();
     direct("PUT", "pause").unwrap();
     dlq(&scene, &connector, &["discard", "--key", "a"]).expect(0);
     wait_pending(&mut walpost, 4);

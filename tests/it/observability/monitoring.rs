@@ -207,9 +207,10 @@ impl Everything {
             &marking,
             &loading,
         ];
-        // It cannot begin the snapshot before it is told to wait in it.
-        scene.sql("begin; lock table outbox");
-        let walpost = Walpost::start(&scene.worker(), &files).allowing_any_warning();
+        // A pause during the slot's creation makes it wait in the snapshot. An earlier pause would cancel the start.
+        scene.sql("begin; select txid_current()");
+        let mut walpost = Walpost::start(&scene.worker(), &files).allowing_any_warning();
+        walpost.wait_log(&format!(r#"slot \"{}\" is not created yet"#, scene.name));
         let mut all = Self {
             scene,
             walpost,

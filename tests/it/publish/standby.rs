@@ -60,6 +60,61 @@ fn a_standby_is_ready_and_takes_over_within_two_seconds_of_a_kill() {
 }
 
 #[test]
+fn a_paused_process_leaves_the_slot_to_others_until_it_is_resumed() {
+    for exactly_once in [false, true] {
+        let mut scene = Scene::new("standby");
+        let name = scene.name.clone();
+        let worker = scene.worker_for(exactly_once);
+        let mut tail = scene.tail("order");
+        let mut active = Walpost::start(&worker, &[&scene.connector()]).allowing_any_warning();
+        active.wait_streaming();
+        let mut paused = active.again().allowing_any_warning();
+        paused.wait_ready();
+        let request = |walpost: &mut Walpost, action: &str| {
+            let answer = send(walpost, "PUT", &format!("/connectors/{name}/{action}"), "");
+            assert_eq!(answer.status, 202, "{answer:?}");
+        };
+        request(&mut paused, "pause");
+
+        active.kill();
+        let locks = "select count(*) from pg_locks join pg_database d on d.oid = database
+                     where locktype = 'advisory' and datname = current_database()";
+        wait::until("the slot is free", wait::SOON, || {
+            scene.walsender().is_none() && scene.number(locks) == Some(0)
+        });
+        wait::throughout("the slot is free", Duration::from_secs(2), || {
+            scene.walsender().is_none() && scene.number(locks) == Some(0)
+        });
+        assert_eq!(role(&mut paused), "none");
+        wait::value("the retained WAL is measured", wait::SOON, || {
+            paused.metrics().get("walpost_slot_retained_bytes", &[])
+        });
+        let mut active = active.again().allowing_any_warning();
+        scene.event("k", 1);
+        tail.exactly(1);
+        let position = scene.position();
+        scene.wait_confirmed(position);
+
+        // A paused process that loses its stream does not return to the slot.
+        request(&mut active, "pause");
+        wait::until("the pause has begun", wait::SOON, || {
+            active.get("/status").json()["connectors"][0]["state"] == "paused"
+        });
+        request(&mut paused, "resume");
+        scene.sql(
+            "select pg_terminate_backend(active_pid) from pg_replication_slots
+             where database = current_database()",
+        );
+        scene.event("k", 2);
+        tail.exactly(2);
+        wait::until("the roles have changed", wait::SOON, || {
+            role(&mut active) == "none" && role(&mut paused) == "active"
+        });
+        active.stop();
+    }
+}
+
+#[test]
 fn a_standby_takes_over_from_a_clean_stop_without_a_repetition() {
     let mut scene = Scene::new("standby");
     let mut first = scene.start();

@@ -107,7 +107,7 @@ fn of_state(reporter: &Reporter, board: &Board, now: Now) -> Vec<Problem> {
             problems.extend(source::while_not_reading(board, now));
             problems
         }
-        State::Paused => source::while_not_reading(board, now),
+        State::Paused | State::PausedWithoutSlot => source::while_not_reading(board, now),
         State::Snapshotting | State::Streaming if is_sink => {
             sink::while_running(reporter, board, now)
         }
