@@ -1,12 +1,47 @@
 //! The set-up of an outbox, the record that its page shows, and a second service in the same process.
 
+use std::fs;
+
+use serde_json::Value;
+
 use super::steps::Procedure;
 use crate::manual::samples::sample;
 use crate::support::outbox::Outbox;
-use crate::support::{Kafka, Postgres, Record, Scene, Tail};
+use crate::support::{Kafka, Postgres, Record, Scene, Tail, consumer, wait};
 
 const PAGE: &str = "docs/outbox.md";
 const ORDERS: &str = "create table orders (id text, status text)";
+
+/// Follows the recipe beside the running connector, with a copy of the file that `init` has written in `earlier`.
+fn publish_history(earlier: &Procedure, shop: &mut Outbox) {
+    let name = shop.scene.name.clone();
+    // The running connector sends these to a topic of their own.
+    shop.scene.sql(&format!(
+        "insert into outbox (aggregatetype, aggregateid, type, payload, created_at)
+         select '{name}.old', 'k', 'T', to_jsonb(days), now() - days * interval '1 day'
+         from unnest('{{6, 4, 2}}'::int[]) days"
+    ));
+    let mut page = Procedure::open(PAGE, "Fill a new consumer or topic").in_a_terminal();
+    page.share_directory(earlier);
+    let original = fs::read(page.file("shop.json", shop)).unwrap();
+    let mut file: Value = serde_json::from_slice(&original).unwrap();
+    let edits: Value = serde_json::from_str(&sample(PAGE, "json").replace("shop", &name)).unwrap();
+    file["name"] = edits["name"].clone();
+    for (property, value) in edits["config"].as_object().unwrap() {
+        file["config"][property] = value.clone();
+    }
+    fs::write(page.file("history.json", shop), file.to_string()).unwrap();
+    page.run(2, shop);
+
+    let topic = format!("history.{name}.old");
+    let records = consumer::read(&shop.scene.kafka.bootstrap(), &[&topic]);
+    let days: Vec<_> = records.iter().map(Record::value_text).collect();
+    assert_eq!(days, ["4", "2"]);
+    let slots = "select count(*) from pg_replication_slots";
+    wait::until("only the live slot is left", wait::SOON, || {
+        shop.scene.number(slots) == Some(1)
+    });
+}
 
 #[test]
 fn a_row_becomes_the_record_of_the_page_also_for_a_second_service() {
@@ -47,6 +82,8 @@ fn a_row_becomes_the_record_of_the_page_also_for_a_second_service() {
         record.value_text()
     );
     assert_eq!(published, sample(PAGE, "text"));
+
+    publish_history(&first, &mut shop);
 
     shop.scene.postgres.create_database(&billing);
     let mut second = open("A second service");
