@@ -6,7 +6,7 @@ use crate::cli::commands::{RecoverRequest, Target, VerifyRequest};
 use crate::config::LoadRequest;
 use clap::Args;
 
-use super::{LetterFormat, OneFile, moment};
+use super::{LetterFormat, ListenerOptions, OneFile, moment};
 
 pub(super) const RECOVER_CODES: &str = "\
 Exit codes:
@@ -162,17 +162,16 @@ pub(crate) struct Locate {
     /// Output format.
     #[arg(long, default_value = "text")]
     pub(crate) format: LetterFormat,
-    /// Worker file, as for `run`.
-    #[arg(short, long, value_name = "WORKER.properties")]
-    worker: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) listener: ListenerOptions,
     /// The source's file, and the files of any sinks.
     #[arg(value_name = "CONNECTOR", required = true)]
-    files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
 }
 
 impl Locate {
     pub(crate) fn request(&self) -> LoadRequest {
-        super::request(self.worker.clone(), self.files.clone())
+        super::request(self.listener.worker.clone(), self.files.clone())
     }
 
     pub(crate) fn target(&self) -> Target {

@@ -150,10 +150,11 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Status {
             connectors,
             listener,
+            wait,
             format,
         } => {
             let process = commands::process::for_status(&connectors, &listener)?;
-            let (text, code) = block_on(commands::status::status(&process, format.into()))?;
+            let (text, code) = block_on(commands::status::status(&process, format.into(), wait))?;
             answer(&text).map(|()| code)
         }
         Command::Restart {
@@ -220,6 +221,8 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let format = options.format.into();
             answer(&block_on(commands::locate::locate(
                 &loaded.config,
+                &options.files,
+                &options.listener,
                 &target,
                 format,
                 options.show_values,

@@ -51,9 +51,9 @@ Exit codes:
 
 const STATUS_CODES: &str = "\
 Exit codes:
-  0  all is well
+  0  all is well; with --wait, the connectors are ready
   2  the file, the URL or the credentials are wrong, or that walpost does not run the connector
-  3  a connector has failed, is stalled, waiting or paused, or needs attention
+  3  a connector has failed, is stalled, waiting or paused, or needs attention; with --wait, it is not ready
   5  walpost is unreachable";
 
 const RESTART_CODES: &str = "\
@@ -204,6 +204,12 @@ pub(crate) enum Command {
         connectors: Vec<String>,
         #[command(flatten)]
         listener: ListenerOptions,
+        /// Wait up to this long, such as `60s`, until the connectors deliver an event that is written afterwards.
+        ///
+        /// The process need not listen yet. Exits with 0 once all connectors stream, even if one needs attention.
+        /// A standby is not ready, and a failed connector ends the wait.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        wait: Option<Duration>,
         /// Output format.
         #[arg(long, default_value = "text")]
         format: LetterFormat,

@@ -45,6 +45,7 @@ pub(crate) use pipeline::counters::announce_change_events;
 pub(crate) use startup::close_gap::Recovered;
 pub(crate) use startup::probes::{late_tables_of, plan_with_probes};
 pub(crate) use startup::snapshot::effective_connector;
+pub(crate) use startup::stop_advice::with_working_steps;
 pub(crate) use startup::table_wait::register_table_wait;
 pub(crate) use startup::wait::combine_failures;
 pub(crate) use supervisor::{about, recover, run};

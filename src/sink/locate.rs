@@ -20,8 +20,11 @@ use crate::verify::outbox::{LocatedEvent, RowState};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SinkState {
-    /// It is in the inbox, which also has events that a newer version had made obsolete.
-    Applied,
+    /// It is in the inbox, which also has events that a newer version had made obsolete. The time is unknown if only a
+    /// replayed dead letter is left.
+    Applied {
+        at_ms: Option<i64>,
+    },
     /// For an earlier version.
     Waiting,
     /// The sink has not read it yet.
@@ -42,7 +45,7 @@ pub(crate) enum SinkState {
 impl SinkState {
     pub(crate) fn label(self) -> &'static str {
         match self {
-            Self::Applied => "applied",
+            Self::Applied { .. } => "applied",
             Self::Waiting => "waiting",
             Self::Pending | Self::NotReceived => "pending",
             Self::DeadLettered => "dead_lettered",
@@ -67,6 +70,7 @@ pub(crate) async fn locate(
     // Offsets first: by the time an offset passes an event, the inbox or the queue has it.
     let offsets = partition_lags(sink).await?;
     let inbox = inbox::received(&db, sink, all.iter().map(String::as_str).collect()).await?;
+    let applied_ms = inbox::applied_times(&db, sink, inbox.keys()).await?;
     let letters = read_letters(sink, all).await?;
     // Decoding may need the schema registry, so it is left out where the id is proof enough.
     let doubtful = events.iter().zip(&ids).filter(|(event, ids)| {
@@ -79,6 +83,7 @@ pub(crate) async fn locate(
     let evidence = Evidence {
         offsets,
         inbox,
+        applied_ms,
         consistent,
         letters,
     };
@@ -156,6 +161,7 @@ struct Evidence<'r> {
     offsets: Vec<PartitionLag>,
     /// The received ids, and whether each waits for an earlier version.
     inbox: HashMap<String, bool>,
+    applied_ms: HashMap<String, i64>,
     consistent: HashSet<Coordinates<'r>>,
     letters: Letters,
 }
@@ -209,12 +215,14 @@ impl Evidence<'_> {
         };
         match ids.iter().find_map(|id| self.inbox.get(id)) {
             Some(true) if is_ours => SinkState::Waiting,
-            Some(false) if is_ours => SinkState::Applied,
+            Some(false) if is_ours => SinkState::Applied {
+                at_ms: ids.iter().find_map(|id| self.applied_ms.get(id)).copied(),
+            },
             // Either the inbox row or the letter belongs to another event with this id.
             Some(_) if records.is_empty() => SinkState::Unknown,
             _ if has_letter(None) => SinkState::DeadLettered,
             _ if !records.iter().all(|record| self.has_passed(record)) => SinkState::Pending,
-            _ if is_replayed => SinkState::Applied,
+            _ if is_replayed => SinkState::Applied { at_ms: None },
             _ if has_letter(Some(Action::Discarded)) => SinkState::Discarded,
             _ if !records.is_empty() => SinkState::Passed,
             _ if event.state == RowState::Dropped => SinkState::NotForSink,

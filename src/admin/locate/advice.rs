@@ -10,15 +10,39 @@ use crate::config::{Config, Connector};
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
 use crate::verify::outbox::RowState;
 
-/// The errors that have stopped connectors, by the connector's name. Only their process knows them.
-pub(crate) type ConnectorErrors = HashMap<String, String>;
+/// The state of a connector that only its process knows.
+pub(crate) enum Condition {
+    Working,
+    /// The connector has failed, is paused or is waiting, as described.
+    HeldUp(Diagnostic),
+}
+
+/// By the connector's name. It lacks the connectors whose process could not be asked.
+pub(crate) type Conditions = HashMap<String, Condition>;
+
+fn obstacle(conditions: &Conditions, connector: &Connector) -> Option<Diagnostic> {
+    match conditions.get(connector.name())? {
+        Condition::Working => None,
+        Condition::HeldUp(obstacle) => Some(obstacle.clone()),
+    }
+}
+
+/// Why a search that has found nothing proves nothing, if the source is held up.
+pub(crate) fn undelivered_caveat(config: &Config, conditions: &Conditions) -> Option<Diagnostic> {
+    let source = config
+        .connectors
+        .iter()
+        .find(|connector| matches!(connector, Connector::Source(_)))?;
+    let caveat = "an event whose row was deleted is found only once it is published";
+    Some(obstacle(conditions, source)?.within(caveat))
+}
 
 /// What the state of the source and of each sink means, and what to do. An empty summary means that there is
 /// nothing to add to the state.
 pub(crate) fn advice(
     config: &Config,
     located: &Located,
-    errors: &ConnectorErrors,
+    conditions: &Conditions,
 ) -> (Diagnostic, Vec<Diagnostic>) {
     let connectors = config.connectors.iter();
     let (sinks, sources): (Vec<&Connector>, Vec<&Connector>) =
@@ -30,7 +54,7 @@ pub(crate) fn advice(
         config,
         source,
         located,
-        errors,
+        conditions,
     };
     let states = located.sinks.iter().zip(sinks);
     let of_sinks = states.map(|((_, state), sink)| advisor.of_sink(sink, *state));
@@ -41,7 +65,7 @@ struct Advisor<'a> {
     config: &'a Config,
     source: &'a Connector,
     located: &'a Located,
-    errors: &'a ConnectorErrors,
+    conditions: &'a Conditions,
 }
 
 impl Advisor<'_> {
@@ -55,11 +79,11 @@ impl Advisor<'_> {
             (RowState::Published, false) => {
                 "its row is no longer in the outbox, or another producer wrote it".into()
             }
-            (RowState::Pending, _) => match self.errors.get(self.source.name()) {
-                Some(error) => stopped("the connector has stopped without publishing it", error),
-                None => Diagnostic::new("the connector has not published it yet")
-                    .detail("Start the connector, or check its status and lag."),
-            },
+            (RowState::Pending, _) => self.pending(
+                self.source,
+                "the connector has not published it yet",
+                "Start the connector, or check its status and lag.",
+            ),
             (RowState::DeadLettered, _) => self.replay(self.source),
             (RowState::Dropped, _) => self.resend(
                 "a transform or errors.tolerance dropped it, or its dead-letter record was discarded",
@@ -70,39 +94,37 @@ impl Advisor<'_> {
                  the connector or a change of its routing",
                 "If a consumer lacks it, resend it",
             ),
-            (RowState::Unknown, false) => {
+            (RowState::Unknown, false) => undelivered_caveat(self.config, self.conditions).unwrap_or_else(|| {
                 Diagnostic::new("no row, record or dead-letter record has this id").detail(
                     "Check the id and that its transaction committed. Cleanup and retention may also have \
                      removed it.",
                 )
-            }
+            }),
             (RowState::Missing, _) => {
-                let step = if self.located.has_gap {
-                    self.command(self.source, "Close the slot's gap", &["recover"])
-                } else {
+                let summary = "it must be in Kafka, and is not";
+                self.close_gap(summary).unwrap_or_else(|| {
                     let words = ["verify", "--all", "--repair"];
-                    self.command(self.source, "Publish the missing events", &words)
-                };
-                Diagnostic::new("it must be in Kafka, and is not").step(step)
+                    let repair = self.command(self.source, "Publish the missing events", &words);
+                    Diagnostic::new(summary).step(repair)
+                })
             }
         }
     }
 
     fn of_sink(&self, sink: &Connector, state: SinkState) -> Diagnostic {
         match state {
-            SinkState::Applied => Diagnostic::default(),
+            SinkState::Applied { .. } => Diagnostic::default(),
             SinkState::Waiting => {
                 Diagnostic::new("an earlier version of its key has not been applied")
                     .detail("To find it, locate all events of the key with --key.")
             }
             // A sink stores nothing about an event that stops it, so its offsets cannot tell the causes apart.
-            SinkState::Pending => match self.errors.get(sink.name()) {
-                Some(error) => stopped("the sink has stopped without applying it", error),
-                None => Diagnostic::new("the sink has not applied it yet").detail(
-                    "The sink is behind or not running, or an error at this event or another one has \
-                     stopped it. Check the sink's status or, if its process has exited, its log.",
-                ),
-            },
+            SinkState::Pending => self.pending(
+                sink,
+                "the sink has not applied it yet",
+                "No running process has reported on the sink. If its process has exited, the log has the \
+                 cause. If it runs elsewhere, name it with --url.",
+            ),
             SinkState::NotReceived => "the sink has not received it".into(),
             SinkState::DeadLettered => self.replay(sink),
             SinkState::Discarded => self.resend(
@@ -114,6 +136,11 @@ impl Advisor<'_> {
                  was deleted early",
                 "If the read model lacks it, resend it",
             ),
+            SinkState::Unknown
+                if !self.located.event.has_row && obstacle(self.conditions, self.source).is_some() =>
+            {
+                "neither Kafka nor the inbox has it".into()
+            }
             SinkState::Unknown => Diagnostic::new("its record is gone, and the inbox proves nothing")
                 .detail("Check the read model before you resend it: the sink may apply it again.")
                 .step(self.command(
@@ -123,6 +150,28 @@ impl Advisor<'_> {
                 )),
             SinkState::NotForSink => "it is not published to a topic of this sink".into(),
         }
+    }
+
+    /// Explains why `connector` has yet to pass the event on, or else adds the advice `if_unknown`.
+    fn pending(&self, connector: &Connector, summary: &str, if_unknown: &str) -> Diagnostic {
+        match self.conditions.get(connector.name()) {
+            Some(Condition::HeldUp(obstacle)) => obstacle.clone().within(summary),
+            Some(Condition::Working) => {
+                Diagnostic::new(summary).detail("The connector is running, and reports no error.")
+            }
+            None => Diagnostic::new(summary).detail(if_unknown),
+        }
+    }
+
+    /// The remedy if the slot has a gap, which neither a repair nor a resend may pass. The steps of a connector that
+    /// has stopped at the gap include its restart.
+    fn close_gap(&self, summary: &str) -> Option<Diagnostic> {
+        let gap = self.located.gap.as_ref()?;
+        let remedy = obstacle(self.conditions, self.source).unwrap_or_else(|| {
+            let files = self.config.definition.files_of(self.source);
+            gap.clone().for_connector(&files)
+        });
+        Some(remedy.within(summary))
     }
 
     fn replay(&self, connector: &Connector) -> Diagnostic {
@@ -183,6 +232,9 @@ impl Advisor<'_> {
         if !self.located.event.has_row {
             return advice.detail(format!("{instruction}."));
         }
+        if let Some(remedy) = self.close_gap(&format!("{summary}; it cannot be resent now")) {
+            return remedy;
+        }
         if let Connector::Source(source) = self.source
             && source
                 .errors
@@ -207,8 +259,4 @@ impl Advisor<'_> {
         step.complete(&self.config.definition.files_of(connector));
         step
     }
-}
-
-fn stopped(summary: &str, error: &str) -> Diagnostic {
-    Diagnostic::new(summary).detail(format!("Its error is: {error}"))
 }

@@ -3,16 +3,20 @@
 pub(crate) mod advice;
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use super::dlq::{EarlierLetters, Queue};
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::config::{Config, Connector, SinkConnector, SourceConnector, Worker};
 use crate::dry_run::backlog::Backlog;
+use crate::postgres::Session;
+use crate::publish::with_working_steps;
 use crate::sink::{self, SinkState};
-use crate::start::StartupFacts;
+use crate::start::{Purpose, RecoverOptions, StartupFacts, gather};
 use crate::verify::outbox::{
     Comparison, EventQuery, LocateRequest, LocatedEvent, Locator, RowState,
 };
@@ -21,8 +25,10 @@ pub(crate) struct Located {
     pub(crate) event: LocatedEvent,
     /// By the sink's name, in the order of the files.
     pub(crate) sinks: Vec<(String, SinkState)>,
-    /// Whether the source's slot has a gap.
-    pub(crate) has_gap: bool,
+    /// The stages whose time is known, such as `written`, with that time in milliseconds since the epoch.
+    pub(crate) times: Vec<(String, i64)>,
+    /// How to close the gap of the source's slot, if there is one.
+    gap: Option<Diagnostic>,
     /// The dead letters that block the event's own dead letter, by the connector's name.
     earlier_letters: HashMap<String, EarlierLetters>,
 }
@@ -81,13 +87,21 @@ pub(crate) async fn locate(
             states.push((sink.name.clone(), state));
         }
     }
-    let located = |(event, sinks)| Located {
-        event,
-        sinks,
-        has_gap: slot.gap.is_some(),
-        earlier_letters: HashMap::new(),
+    let gap = match slot.gap {
+        Some(_) => Some(gap_remedy(&config.worker, &connector, &session, slot_use).await),
+        None => None,
     };
-    let mut located: Vec<Located> = events.into_iter().zip(states).map(located).collect();
+    let mut located: Vec<Located> = events
+        .into_iter()
+        .zip(states)
+        .map(|(event, sinks)| Located {
+            times: times(&connector, &event, &sinks),
+            event,
+            sinks,
+            gap: gap.clone(),
+            earlier_letters: HashMap::new(),
+        })
+        .collect();
     // The text may be a key, so without evidence it must not be presented as an event's id.
     if query.by_key {
         located.retain(Located::has_evidence);
@@ -96,6 +110,42 @@ pub(crate) async fn locate(
         find_earlier_letters(&config.worker, connector, &mut located).await?;
     }
     Ok(located)
+}
+
+fn times(
+    connector: &SourceConnector,
+    event: &LocatedEvent,
+    sinks: &[(String, SinkState)],
+) -> Vec<(String, i64)> {
+    let mut times = Vec::new();
+    for (stage, time_ms) in event.times(connector) {
+        times.push((stage.to_owned(), time_ms));
+    }
+    for (name, state) in sinks {
+        if let SinkState::Applied { at_ms: Some(at_ms) } = state {
+            times.push((format!("applied by {name}"), *at_ms));
+        }
+    }
+    times
+}
+
+/// Advises `walpost recover`, or what its rejection would advise. The dry run may read the slot, so a search that must
+/// not do so relies on the failed connector, which has made the same dry run.
+async fn gap_remedy(
+    worker: &Worker,
+    connector: &Arc<SourceConnector>,
+    session: &Session,
+    slot_use: SlotUse,
+) -> Diagnostic {
+    let mut gap = Failure::gap("the slot has a gap")
+        .step(Step::walpost("Close the slot's gap", &["recover"]));
+    let purpose = Purpose::DryRecovery(RecoverOptions::default());
+    if slot_use == SlotUse::IfIdle
+        && let Ok(facts) = Box::pin(gather(worker, connector, session, purpose)).await
+    {
+        gap = Box::pin(with_working_steps(gap, session, &facts, connector)).await;
+    }
+    gap.diagnostic()
 }
 
 /// Notes which dead letters of `connector` block those of the `events`.

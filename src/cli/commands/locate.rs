@@ -1,14 +1,18 @@
 //! `walpost locate`: its result as text or JSON.
 
+use std::collections::HashSet;
+use std::path::PathBuf;
+
 use rdkafka::Message as _;
 use rdkafka::message::{Headers as _, OwnedMessage};
 use serde_json::{Map, Value, json};
 
-use super::ListFormat;
+use super::{ListFormat, process, status};
 use crate::admin::locate::Located;
-use crate::admin::locate::advice::{ConnectorErrors, advice};
+use crate::admin::locate::advice::{Conditions, advice, undelivered_caveat};
 use crate::admin::verify::SlotUse;
 use crate::avro::Side;
+use crate::cli::ListenerOptions;
 use crate::common::diagnostic::{Diagnostic, Layout};
 use crate::common::error::Failure;
 use crate::common::text::{line, rfc3339};
@@ -23,14 +27,21 @@ use crate::verify::outbox::Target;
 /// The configuration does not have exactly one source, or a server cannot be read.
 pub(crate) async fn locate(
     config: &Config,
+    files: &[PathBuf],
+    listener: &ListenerOptions,
     target: &Target,
     format: ListFormat,
     show_values: bool,
 ) -> Result<String, Failure> {
     let query = target.clone().into();
     let events = crate::admin::locate::locate(config, &query, SlotUse::IfIdle).await?;
+    let conditions = ask_processes(config, files, listener).await;
     if events.is_empty() && format != ListFormat::Json {
-        return Ok("no row, record or dead-letter record has this key\n".to_owned());
+        let mut text = "no row, record or dead-letter record has this key\n".to_owned();
+        if let Some(caveat) = undelivered_caveat(config, &conditions) {
+            text += &Layout::stdout().diagnostic("", &caveat);
+        }
+        return Ok(text);
     }
     let mut contents = show_values.then(|| Contents::new(config));
     let mut entries = Vec::new();
@@ -44,12 +55,38 @@ pub(crate) async fn locate(
             records.push(ShownRecord { record, content });
         }
         entries.push(match format {
-            ListFormat::Json => json_line(config, located, &records),
-            _ => text(config, located, &records),
+            ListFormat::Json => json_line(config, located, &conditions, &records),
+            _ => text(config, located, &conditions, &records),
         });
     }
     let separator = if format == ListFormat::Json { "" } else { "\n" };
     Ok(entries.join(separator))
+}
+
+/// Asks the process of each file about all connectors. Without a running process, the advice is only less specific.
+async fn ask_processes(
+    config: &Config,
+    files: &[PathBuf],
+    listener: &ListenerOptions,
+) -> Conditions {
+    let mut conditions = Conditions::new();
+    let mut asked = HashSet::new();
+    for file in files {
+        if let Ok(mut process) = process::for_one_connector(&file.to_string_lossy(), listener).await
+            && asked.insert(process.url.clone())
+        {
+            // The `listeners` of one file serve all connectors of its process.
+            process.connectors = config
+                .connectors
+                .iter()
+                .map(|connector| connector.name().to_owned())
+                .collect();
+            if let Ok((verdict, _)) = status::fetch(&process).await {
+                conditions.extend(verdict.conditions());
+            }
+        }
+    }
+    conditions
 }
 
 struct ShownRecord<'a> {
@@ -116,9 +153,14 @@ async fn decode(
     Ok(display::encode(bytes))
 }
 
-fn json_line(config: &Config, located: &Located, records: &[ShownRecord<'_>]) -> String {
+fn json_line(
+    config: &Config,
+    located: &Located,
+    conditions: &Conditions,
+    records: &[ShownRecord<'_>],
+) -> String {
     let Located { event, sinks, .. } = located;
-    let (of_source, of_sinks) = advice(config, located, &ConnectorErrors::new());
+    let (of_source, of_sinks) = advice(config, located, conditions);
     let mut steps = of_source.steps;
     for step in of_sinks.into_iter().flat_map(|advice| advice.steps) {
         // The source and several sinks may advise the same resend.
@@ -131,9 +173,14 @@ fn json_line(config: &Config, located: &Located, records: &[ShownRecord<'_>]) ->
         .iter()
         .map(|(name, state)| (name.clone(), state.label().into()));
     let sinks: Map<String, Value> = sinks.collect();
+    let times: Map<String, Value> = located
+        .times
+        .iter()
+        .map(|(stage, time_ms)| (stage.clone(), rfc3339(*time_ms).into()))
+        .collect();
     let object = json!({
         "id": event.id, "state": event.state.label(), "records": records, "sinks": sinks,
-        "type": event.event_type(), "time": event.time_ms().map(rfc3339), "steps": steps,
+        "type": event.event_type(), "time": event.time_ms().map(rfc3339), "times": times, "steps": steps,
     });
     line(&object.to_string())
 }
@@ -151,15 +198,20 @@ fn record_json(ShownRecord { record, content }: &ShownRecord<'_>) -> Value {
     object
 }
 
-fn text(config: &Config, located: &Located, records: &[ShownRecord<'_>]) -> String {
+fn text(
+    config: &Config,
+    located: &Located,
+    conditions: &Conditions,
+    records: &[ShownRecord<'_>],
+) -> String {
     let Located { event, sinks, .. } = located;
-    let (of_source, of_sinks) = advice(config, located, &ConnectorErrors::new());
+    let (of_source, of_sinks) = advice(config, located, conditions);
     let mut text = format!("event {}\n", printable(&event.id));
     if let Some(event_type) = event.event_type() {
         text += &line(&format!("  type: {event_type}"));
     }
-    if let Some(time_ms) = event.time_ms() {
-        text += &format!("  time: {}\n", rfc3339(time_ms));
+    for (stage, time_ms) in &located.times {
+        text += &line(&format!("  {stage}: {}", rfc3339(*time_ms)));
     }
     text += &stage_text("source", event.state.label(), &of_source);
     text.extend(records.iter().map(record_text));

@@ -10,11 +10,12 @@ use hyper::{Method, Request, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::time::{sleep, timeout};
 
 use super::ListFormat;
 use super::process::Process;
 use crate::common::diagnostic::{ConnectorFiles, Layout, Step};
-use crate::common::error::Failure;
+use crate::common::error::{Class, Failure};
 use crate::common::url::{split_credentials, split_scheme};
 use crate::config::EditedFile;
 use crate::observability::Severity;
@@ -24,16 +25,58 @@ use crate::worker::verdict::{ConnectorVerdict, ProblemNote, Verdict};
 /// The exit code if something waits for a person, as for a failed `verify`.
 pub(super) const NOT_WELL: u8 = 3;
 
-/// Returns the output and the exit code.
-pub(crate) async fn status(process: &Process, format: ListFormat) -> Result<(String, u8), Failure> {
-    let (verdict, json) = fetch(process).await?;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns the output and the exit code. With a time limit to `wait`, the code says whether the connectors are ready.
+pub(crate) async fn status(
+    process: &Process,
+    format: ListFormat,
+    wait: Option<Duration>,
+) -> Result<(String, u8), Failure> {
+    let (verdict, json) = match wait {
+        Some(limit) => wait_until_ready(process, limit).await?,
+        None => fetch(process).await?,
+    };
     verify_connectors(process, &verdict)?;
+    let is_good = match wait {
+        Some(_) => verdict.is_ready_for_events(),
+        None => verdict.level == Severity::Well,
+    };
     let text = match format {
+        ListFormat::Text if wait.is_some() && !is_good => {
+            format!("Not ready for events.\n{}", render(&verdict))
+        }
         ListFormat::Text => render(&verdict),
         ListFormat::Json => format!("{json}\n"),
     };
-    let is_well = verdict.level == Severity::Well;
-    Ok((text, if is_well { 0 } else { NOT_WELL }))
+    Ok((text, if is_good { 0 } else { NOT_WELL }))
+}
+
+/// Returns the last result once the connectors are ready, waiting cannot help, or the `limit` is reached. The process
+/// may not listen yet, and a cluster may not have the connector yet.
+async fn wait_until_ready(process: &Process, limit: Duration) -> Result<(Verdict, Value), Failure> {
+    let mut last = Err(unreachable(
+        &Failure::retriable("timed out"),
+        process.files.as_ref(),
+    ));
+    let polling = async {
+        loop {
+            last = fetch(process).await;
+            let is_final = match &last {
+                Ok((verdict, _)) => {
+                    verify_connectors(process, verdict).is_ok()
+                        && (verdict.is_ready_for_events() || verdict.level == Severity::Failed)
+                }
+                Err(failure) => failure.class() != Class::Retriable,
+            };
+            if is_final {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(limit, polling).await;
+    last
 }
 
 /// The health of other connectors says nothing about those that the command names.

@@ -12,7 +12,7 @@ mod slot_replay;
 pub(super) mod snapshot;
 mod snapshot_gap;
 mod source_time;
-mod stop_advice;
+pub(super) mod stop_advice;
 pub(super) mod table_wait;
 pub(super) mod wait;
 

@@ -17,7 +17,7 @@ use crate::start::{RecoverOptions, Request, Start, StartupFacts};
 const DRY_RUN_LIMIT: Duration = Duration::from_secs(30);
 
 /// If `stop` advises a `walpost recover` that would be rejected, gives it the reason and the steps of that rejection.
-pub(super) async fn with_working_steps(
+pub(crate) async fn with_working_steps(
     stop: Failure,
     session: &Session,
     facts: &StartupFacts,

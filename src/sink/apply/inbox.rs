@@ -301,6 +301,26 @@ pub(in crate::sink) async fn received(
     Ok(entries.collect())
 }
 
+/// When each of the `ids` was applied, in milliseconds since the epoch.
+pub(in crate::sink) async fn applied_times(
+    db: &Transactional,
+    sink: &SinkConnector,
+    ids: impl Iterator<Item = &String>,
+) -> Result<HashMap<String, i64>, Failure> {
+    let ids: Vec<String> = ids.map(|id| literal(id)).collect();
+    let sql = format!(
+        "SELECT event_id, floor(extract(epoch FROM applied_at) * 1000)::bigint FROM inbox \
+         WHERE consumer = {} AND event_id = ANY (ARRAY[{}]::text[]) AND isfinite(applied_at)",
+        literal(&sink.name),
+        ids.join(", ")
+    );
+    let rows = db.rows(ATTEMPT, &sql).await?;
+    Ok(rows
+        .iter()
+        .filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.parse().ok()?)))
+        .collect())
+}
+
 /// The statement that returns the positions of a batch's events whose id was received with another key.
 pub(in crate::sink) fn differing_keys(sink: &SinkConnector) -> Statement {
     // An older inbox lacks the column.

@@ -10,8 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::letters::resolved;
 use super::offsets::run_local_on_thread;
-use super::{Herder, REQUEST_TIMEOUT, Refusal, State};
-use crate::admin::locate::advice::ConnectorErrors;
+use super::{Herder, REQUEST_TIMEOUT, Refusal};
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
@@ -86,24 +85,6 @@ impl Herder {
                 Ok(None)
             }
         }
-    }
-
-    /// The errors of the connectors in `config` that have failed, in any worker.
-    pub(crate) fn errors_of(&self, config: &Config) -> ConnectorErrors {
-        config
-            .connectors
-            .iter()
-            .filter_map(|connector| {
-                let status = self.status(connector.name()).ok()?;
-                let failed = status
-                    .tasks
-                    .into_iter()
-                    .map(|task| task.standing)
-                    .chain([status.connector])
-                    .find(|instance| instance.state == State::Failed)?;
-                Some((status.name, failed.trace?))
-            })
-            .collect()
     }
 
     fn start_search(&self, question: (String, EventQuery)) -> Result<Search, Refusal> {

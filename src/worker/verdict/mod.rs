@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod code_tests;
+mod conditions;
 mod delivery;
 #[cfg(test)]
 mod delivery_tests;

@@ -347,7 +347,11 @@ fn the_search_and_the_activity_of_sinks_say_what_has_happened() {
     open(&browser, &mut walpost, "order-view");
     browser.wait_text("header .state", "failed", SOON);
     search(&browser, "planted-key ");
-    let stopped = ["3 events", "stopped without applying it", "constraint"];
+    let stopped = [
+        "3 events",
+        "not applied it yet: an error has stopped the connector",
+        "constraint",
+    ];
     expect_text(&browser, "#found", &stopped);
     assert!(!browser.text("#found").contains("no longer in the outbox"));
     inspect(&browser, "search-stopped-sink");

@@ -3,13 +3,32 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::support::{Scene, Walpost, command, http, wait};
+use crate::support::{Scene, Walpost, command, http, ports, wait};
 
 #[test]
-fn the_probe_command_fails_unless_the_endpoint_is_healthy() {
-    let scene = Scene::new("http");
-    let mut walpost = scene.start();
-    let port = walpost.port();
+fn status_waits_for_readiness_and_probe_fails_unless_the_endpoint_is_healthy() {
+    let mut scene = Scene::new("http");
+    let port = ports::free();
+    let worker = (scene.worker()).set("listeners", &format!("http://127.0.0.1:{port}"));
+    let connector = scene.connector().set("snapshot.mode", "no_data");
+    let wait_for = |limit| command::run_files(&["status", "--wait", limit], &worker, &[&connector]);
+    wait_for("300ms").expect(5).says(&["cannot reach"]);
+
+    // The wait begins before the process listens, and outlasts a transaction that blocks the slot's creation.
+    let mut open = scene.connect();
+    let mut walpost = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| wait_for("60s"));
+        open.batch_execute("begin; select txid_current()").unwrap();
+        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+        walpost.port();
+        wait_for("1s").expect(3).says(&["Not ready"]);
+        open.batch_execute("commit").unwrap();
+        waiting.join().unwrap().expect(0);
+        walpost
+    });
+    scene.event("k", 1);
+    scene.tail("order").exactly(1);
+
     let probe = |path| command::run(&["probe", &format!("http://127.0.0.1:{port}{path}")]);
     probe("/health/ready").expect(0);
     probe("/health/unknown").expect(1).says(&["404"]);

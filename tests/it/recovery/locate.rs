@@ -8,7 +8,7 @@ use crate::sql::resend::PLACEMENT;
 use crate::support::command::run_files;
 use crate::support::group::Group;
 use crate::support::outbox::Outbox;
-use crate::support::{Connector, Walpost, wait};
+use crate::support::{Connector, Walpost, ports, wait};
 
 fn locate(outbox: &Outbox, sinks: &[&Connector], option: &str, value: &str) -> Vec<Value> {
     let words = ["locate", option, value, "--format", "json"];
@@ -88,7 +88,7 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
     let (time, event_type): (String, String) = time.map(|row| (row.get(0), row.get(1))).unwrap();
     let expected = [json!({
         "id": first, "state": "published", "records": [place], "sinks": {}, "type": event_type, "time": time,
-        "steps": [],
+        "times": {"written": time}, "steps": [],
     })];
     assert_eq!(events[..1], expected);
     assert_eq!(
@@ -105,7 +105,7 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
     let value = std::str::from_utf8(record.value.as_deref().unwrap()).unwrap();
     let plain = outbox.run(&["locate", "--id", &first]).expect(0);
     assert!(!plain.text().contains(value));
-    plain.says(&[&format!("  type: {event_type}\n  time: {time}\n")]);
+    plain.says(&[&format!("  type: {event_type}\n  written: {time}\n")]);
     let shown = ["locate", "--id", &first, "--show-values"];
     let lines = [
         format!("    header id: {first}\n"),
@@ -132,7 +132,7 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
         column(&events, "/state"),
         "published published dead_lettered"
     );
-    let nowhere = json!({"id": "it's", "state": "unknown", "records": [], "sinks": {}, "type": null, "time": null, "steps": []});
+    let nowhere = json!({"id": "it's", "state": "unknown", "records": [], "sinks": {}, "type": null, "time": null, "times": {}, "steps": []});
     assert_eq!(locate(&outbox, &[], "--id", "it's"), [nowhere]);
     outbox
         .run(&["locate", "--key", "it's"])
@@ -222,7 +222,11 @@ fn each_sink_reports_its_own_state() {
     let (tolerant, stopped) = (named("tolerant"), named("stopped"));
     let other = named("other").set("topics", &outbox.scene.topic("loan"));
     insert(&mut outbox, "1, 2, 3");
-    outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
+    let append_time = [("message.timestamp.type", "LogAppendTime")];
+    outbox
+        .scene
+        .kafka
+        .create_topic(&outbox.topic(), 1, &append_time);
     confirm_second_sinks(&outbox, &[&ordered, &tolerant]);
     let running = [&outbox.connector, &ordered, &tolerant];
     let mut walpost = Walpost::start(&outbox.worker, &running).allowing_any_warning();
@@ -249,6 +253,11 @@ fn each_sink_reports_its_own_state() {
     ] {
         assert_eq!(column(&events, &format!("/sinks/{name}-{suffix}")), states);
     }
+    let times = events[1]["times"].as_object().unwrap();
+    let stages: Vec<&str> = times.keys().map(String::as_str).collect();
+    let applied = ["ordered", "tolerant"].map(|suffix| format!("applied by {name}-{suffix}"));
+    assert_eq!(stages, ["written", "published", &applied[0], &applied[1]]);
+    assert!(times.values().map(Value::as_str).is_sorted(), "{times:?}");
     run_files(&["dlq", "discard", "--all"], &outbox.worker, &[&ordered]).expect(0);
     let words = ["locate", "--id", events[0]["id"].as_str().unwrap()];
     run_files(&words, &outbox.worker, &[&ordered, &outbox.connector])
@@ -260,7 +269,7 @@ fn each_sink_reports_its_own_state() {
     run_files(&words, &outbox.worker, &[&ordered])
         .expect(2)
         .says(&["one source"]);
-    let unreachable = crate::sink::through(&outbox.scene, crate::support::ports::free(), EFFECT);
+    let unreachable = crate::sink::through(&outbox.scene, ports::free(), EFFECT);
     run_files(&words, &outbox.worker, &[&outbox.connector, &unreachable])
         .expect(5)
         .says(&["sink \""]);
@@ -352,8 +361,9 @@ fn an_inbox_row_counts_only_for_its_own_event_and_its_absence_proves_nothing() {
     outbox.connector = outbox
         .connector
         .clone()
-        .set("listeners", "http://127.0.0.1:1");
-    let with_letters = with_letters.set("listeners", "http://127.0.0.1:2");
+        .set("listeners", &format!("http://127.0.0.1:{}", ports::free()));
+    let with_letters =
+        with_letters.set("listeners", &format!("http://127.0.0.1:{}", ports::free()));
     assert_eq!(
         state(&outbox, &with_letters, "--key", "rejected"),
         "applied"

@@ -8,6 +8,7 @@ mod search;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use rdkafka::Message as _;
+use rdkafka::Timestamp;
 use rdkafka::message::{Headers as _, OwnedMessage};
 
 use super::absent::find_absent;
@@ -22,7 +23,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
 use crate::common::log::{LogCode, warn};
-use crate::config::Topics as Subscription;
+use crate::config::{RecordTime, SourceConnector, Topics as Subscription, TransformKind};
 use crate::offset::Horizon;
 use crate::source::Condition;
 use crate::verify::outbox::PendingRows;
@@ -87,6 +88,51 @@ impl LocatedEvent {
         self.row_time_us.map(|us| us / 1000).or_else(of_record)
     }
 
+    /// The known times of the event on its way to Kafka, each with the name of its stage.
+    ///
+    /// Only a topic with `message.timestamp.type=LogAppendTime` knows when a record was published. With
+    /// `record.timestamp=processing`, the record may still have waited for Kafka after its timestamp.
+    pub(crate) fn times(&self, connector: &SourceConnector) -> Vec<(&'static str, i64)> {
+        let has_time_column = connector.routing.transforms.iter().any(|transform| {
+            matches!(&transform.kind, TransformKind::EventRouter(router) if router.timestamp.is_some())
+        });
+        let has_processing_time =
+            connector.routing.record_time == RecordTime::Processing && !has_time_column;
+        let mut times = Vec::new();
+        times.extend(self.row_time_us.map(|us| ("written", us / 1000)));
+        let first = self
+            .records
+            .iter()
+            .map(OwnedMessage::timestamp)
+            .min_by_key(|timestamp| timestamp.to_millis());
+        match first {
+            Some(Timestamp::LogAppendTime(ms)) => times.push(("published", ms)),
+            Some(Timestamp::CreateTime(ms)) if has_processing_time => times.push(("processed", ms)),
+            Some(Timestamp::CreateTime(ms)) if times.is_empty() => times.push(("written", ms)),
+            _ => {}
+        }
+        times
+    }
+
+    /// Counts an event as published although this file gives its row no record, if Kafka has its UUID. It may have
+    /// been published before the file was edited, or resent with a corrected file.
+    fn adopt_records(&mut self, records: &Records) {
+        if self.state != RowState::Dropped || !self.fingerprints.is_empty() || !self.has_unique_id()
+        {
+            return;
+        }
+        self.records = records
+            .values()
+            .flatten()
+            .filter(|found| found.id == self.id)
+            .map(|found| found.record.clone())
+            .collect();
+        if let Some(record) = self.records.first() {
+            self.topic = Some(record.topic().to_owned());
+            self.state = RowState::Published;
+        }
+    }
+
     /// Whether the record `copy` matches the event's row. Always true for an event without a row.
     pub(crate) fn may_be(&self, copy: &OwnedMessage) -> bool {
         let topic = self
@@ -134,7 +180,7 @@ impl<'a> Locator<'a> {
         };
         let needs_no_search = !query.by_key && !rows.is_empty();
         let mut topics = self.comparison.router.topic_names().to_vec();
-        if !needs_no_search {
+        if !needs_no_search || rows.iter().any(|(row, _)| row.record().is_none()) {
             topics = self.possible_topics(&request.subscriptions).await?;
         }
         let (states, mut records) = self
@@ -151,7 +197,7 @@ impl<'a> Locator<'a> {
                 state,
                 has_row: true,
                 row_type: types[row.table].get(id).cloned(),
-                row_time_us: row.order.time_us.or(row.order.commit_us),
+                row_time_us: written_us(row),
                 stopped_by: None,
                 fingerprints,
                 topic: row
@@ -159,6 +205,9 @@ impl<'a> Locator<'a> {
                     .map(|one| self.comparison.router.topic_names()[one.topic].clone()),
                 records: found,
             });
+        }
+        for event in &mut of_rows {
+            event.adopt_records(&records);
         }
         if needs_no_search {
             return Ok(of_rows);
@@ -500,6 +549,14 @@ fn absent_proofs(rows: &[(Row, String)], records: &Records) -> Fingerprints {
     }
     absent.sort();
     absent
+}
+
+/// The commit time of a row that is marked as sent is that of the marking.
+fn written_us(row: &Row) -> Option<i64> {
+    if row.order.is_sent {
+        return row.order.time_us;
+    }
+    row.order.time_us.or(row.order.commit_us)
 }
 
 fn fingerprints_of(row: &Row) -> impl Iterator<Item = Fingerprint> {

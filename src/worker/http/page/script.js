@@ -123,6 +123,9 @@ const searches = { shown: null, renewal: null, actions: 0 };
 const circumstances = () =>
     `${searches.actions} ${document.querySelector("#head .state")?.textContent} ${byId("letters-part")?.dataset.pending}`;
 
+// The user may have resent the event in a terminal.
+window.addEventListener("focus", () => { searches.actions += 1; });
+
 async function search(form) {
     if (form.ariaBusy) return;
     const body = JSON.stringify({ text: byId("find-text").value });

@@ -4,8 +4,9 @@
 //! echoed.
 
 use askama::Template;
+use axum::Extension;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use rdkafka::Message as _;
 use serde::Deserialize;
@@ -13,7 +14,7 @@ use serde::Deserialize;
 use super::html;
 use super::words::{many, sentence, timestamp};
 use crate::admin::locate::Located;
-use crate::admin::locate::advice::{ConnectorErrors, advice};
+use crate::admin::locate::advice::{Conditions, advice, undelivered_caveat};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::text::rfc3339;
 use crate::config::Config;
@@ -21,7 +22,10 @@ use crate::verify::outbox::{EventQuery, Target};
 use crate::worker::herder::{EventSearchResult, Herder};
 use crate::worker::http::connect::PathParams;
 use crate::worker::http::error;
+use crate::worker::http::gather::see;
+use crate::worker::http::peers::Peers;
 use crate::worker::http::request_body::Body;
+use crate::worker::verdict::Verdict;
 
 /// The maximum number of events that a search result shows, and of Kafka records for each event.
 const SHOWN: usize = 50;
@@ -42,13 +46,14 @@ struct Answer {
     /// What was searched, and when.
     scope: String,
     summary: String,
+    is_source_held_up: bool,
     omissions: Vec<String>,
     events: Vec<Event>,
 }
 
 struct Event {
     id: String,
-    /// The event's type and timestamp, where known.
+    /// The event's type and times, where known.
     details: Vec<String>,
     stages: Vec<Stage>,
 }
@@ -61,11 +66,15 @@ struct Stage {
     records: Vec<String>,
     advice: String,
     steps: Vec<Step>,
+    /// The sentences after the steps.
+    caveats: String,
 }
 
 pub(super) async fn find(
     State(herder): State<Herder>,
+    Extension(peers): Extension<Peers>,
     PathParams(name): PathParams<String>,
+    headers: HeaderMap,
     body: Body,
 ) -> Response {
     let query = match serde_json::from_slice(&body.0) {
@@ -82,8 +91,16 @@ pub(super) async fn find(
     };
     match herder.locate(&name, query.clone()).await {
         Ok(Some(found)) => {
-            let errors = herder.errors_of(&found.config);
-            html(&Answer::new(found, &query, &errors))
+            let statuses = found
+                .config
+                .connectors
+                .iter()
+                .filter_map(|connector| herder.status_or_starting(connector.name()).ok())
+                .collect();
+            let login = headers.get(header::AUTHORIZATION).cloned();
+            let seen = see(&herder, statuses, &peers, login).await;
+            let conditions = Verdict::new(Ok(&seen), None).conditions();
+            html(&Answer::new(found, &query, &conditions))
         }
         Ok(None) => StatusCode::ACCEPTED.into_response(),
         Err(refusal) => html(&Answer {
@@ -94,13 +111,15 @@ pub(super) async fn find(
 }
 
 impl Answer {
-    fn new(found: EventSearchResult, query: &EventQuery, errors: &ConnectorErrors) -> Self {
+    fn new(found: EventSearchResult, query: &EventQuery, conditions: &Conditions) -> Self {
         let sought = if query.by_id { "id or key" } else { "key" };
         let source = found.config.connectors.first();
         let total = found.events.len();
         let events = found.events.iter().skip(total.saturating_sub(SHOWN));
+        let caveat = undelivered_caveat(&found.config, conditions);
         Self {
             error: None,
+            is_source_held_up: caveat.is_some(),
             scope: format!(
                 "The outbox events of {}, as of {}.",
                 source.map_or("", |source| source.name()),
@@ -110,6 +129,10 @@ impl Answer {
                 0 if query.text.trim() != query.text => format!(
                     "No row, record or dead-letter record has this {sought}. The text begins or ends with a \
                      space, which counts as a part of a key."
+                ),
+                0 if let Some(caveat) = &caveat => format!(
+                    "No row, record or dead-letter record has this {sought}. {}",
+                    sentence(&caveat.summary)
                 ),
                 0 => format!(
                     "No row, record or dead-letter record has this {sought}. Check that its transaction committed; \
@@ -123,28 +146,30 @@ impl Answer {
                 ),
             },
             events: events
-                .map(|located| Event::new(&found.config, located, errors))
+                .map(|located| Event::new(&found.config, located, conditions))
                 .collect(),
             omissions: found.omissions,
         }
     }
 
-    /// Whether an event has yet to arrive somewhere, so that the page's script repeats the search.
+    /// Whether an event may yet arrive somewhere, if only by a resend, so that the page's script repeats the search.
     fn is_open(&self) -> bool {
         let mut stages = self.events.iter().flat_map(|event| &event.stages);
-        stages.any(|stage| {
-            matches!(
-                &*stage.state,
-                "pending" | "waiting" | "dead-lettered" | "missing"
-            )
-        })
+        (self.is_source_held_up && self.events.is_empty())
+            || stages.any(|stage| match &*stage.state {
+                "published" | "applied" => false,
+                "skipped" => !stage.steps.is_empty(),
+                // Such a search reads every row.
+                "unknown" => self.is_source_held_up,
+                _ => true,
+            })
     }
 }
 
 impl Event {
-    fn new(config: &Config, located: &Located, errors: &ConnectorErrors) -> Self {
+    fn new(config: &Config, located: &Located, conditions: &Conditions) -> Self {
         let Located { event, sinks, .. } = located;
-        let (of_source, of_sinks) = advice(config, located, errors);
+        let (of_source, of_sinks) = advice(config, located, conditions);
         let name = config.connectors.first().map_or("", |source| source.name());
         let mut source = Stage::new(format!("source {name}"), event.state.label(), &of_source);
         source
@@ -163,7 +188,12 @@ impl Event {
             details: event
                 .event_type()
                 .into_iter()
-                .chain(event.time_ms().map(rfc3339))
+                .chain(
+                    located
+                        .times
+                        .iter()
+                        .map(|(stage, time_ms)| format!("{stage} {}", rfc3339(*time_ms))),
+                )
                 .collect(),
             stages: std::iter::once(source).chain(sinks).collect(),
         }
@@ -188,6 +218,7 @@ impl Stage {
             records: Vec::new(),
             advice: sentences.join(" "),
             steps: advice.steps.clone(),
+            caveats: advice.caveats().to_owned(),
         }
     }
 }
