@@ -11,7 +11,7 @@
 //! | `wal_evidence` | Kept unless there is a gap | Dropped | Dropped |
 //! | `publications` | Kept, then the configured one is added | Kept | The same |
 //! | `former_databases` | Kept, with the old name after a rename | The same | Kept, with the other database's name |
-//! | `stamp` | New | Kept (1) | As for a start |
+//! | `stamp` | New | Kept (1), with this host | As for a start |
 //! | `tables`, `lost_roots` | Kept | Kept | Dropped |
 //! | `snapshots.known` | Kept | Kept | Only the outdated topics count, by the names of their tables |
 //! | `hidden_names` | Kept | Kept | Kept, without OIDs and column numbers |
@@ -195,9 +195,13 @@ impl OffsetState {
         let Some(loaded) = loaded.filter(|loaded| loaded.stored.is_ok()) else {
             return;
         };
-        // An operator's write is no start, so the offset keeps its place among those of its slot.
+        // An operator's write is no start, so the offset keeps its place among those of its slot. But it
+        // confirms that this host is no clone.
         if self.has_identity_of(loaded) {
-            self.stamp = loaded.metadata.stamp;
+            self.stamp = StartStamp {
+                host: loaded.metadata.stamp.host.and(self.stamp.host),
+                ..loaded.metadata.stamp
+            };
         }
         if self.mode == Mode::ChangeEvents && to > loaded.lsn() {
             // A killed run may have published some of the skipped changes, with later times.

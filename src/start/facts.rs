@@ -9,9 +9,9 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{
-    ExistingRowsLoss, Gap, Horizon, Lineage, LoadedOffsets, Location, Mode, Offset, OffsetIdentity,
-    Ownership, PublicationNames, SlotFacts, SnapshotMembers, SnapshotState, StoredLosses,
-    StoredOffset, WalEvidence,
+    ExistingRowsLoss, Gap, Horizon, Lineage, LoadedOffsets, Location, Mode, NextStep, Offset,
+    OffsetIdentity, Ownership, PublicationNames, SlotFacts, SnapshotMembers, SnapshotState,
+    StoredLosses, StoredOffset, WalEvidence,
 };
 use crate::postgres::ServerIdentity;
 use crate::source::{Replayed, SlotState};
@@ -153,6 +153,10 @@ impl StartupFacts {
     pub(crate) fn gap_failure(&self, policy: &Policy, gap: &Gap) -> Failure {
         let at = self.stored.as_ref().and_then(|stored| stored.position);
         self.with_state(policy, |state| state.gap_failure(gap, at))
+    }
+
+    pub(super) fn step_to_this_server(&self, policy: &Policy) -> NextStep {
+        self.with_state(policy, |state| state.step_to_this_server())
     }
 
     fn with_state<T>(&self, policy: &Policy, apply: impl FnOnce(StartupState<'_>) -> T) -> T {

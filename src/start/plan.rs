@@ -1,6 +1,7 @@
 //! The whole plan of a start, as a pure function of the facts. It uses no connection and no clock.
 
 use super::changes_before_slot::first_snapshot;
+use super::clones::{CLONE_HARM, reject_clone, sign_of_clone};
 use super::decision::{Decision, Policy, SlotFate};
 use super::existing_rows::loss_if_rows_exist;
 use super::probes::{Answers, Probe};
@@ -166,6 +167,25 @@ pub(crate) fn plan(
 
     let gap = facts.gap(policy).ok().and_then(|(gap, _)| gap);
     let passes_gap = passes_gap(facts, &decision, gap.is_some());
+    if recovery.is_none()
+        && (passes_gap || gap.is_some())
+        && let Some(stored) = &facts.stored
+    {
+        let passed = Recovery::gap_of_snapshot(facts, gap.as_ref());
+        if passes_gap {
+            // An unfinished snapshot has no LSN, so its lost slot shows as no gap.
+            let cause = gap.as_ref().unwrap_or(&Gap::NoSlot);
+            let reason = cause.explain(&policy.slot, facts.server.wal_position, stored.position);
+            reject_clone(facts, &passed, &reason, request, answers)?;
+        } else if let Decision::Stop(stop) = &mut decision
+            && !matches!(gap, Some(Gap::Foreign { .. }))
+            && let Some(sign) = sign_of_clone(facts, &passed, request, answers)?
+        {
+            // The steps of this stop would pass the gap.
+            let doubt = format!("The server may be a clone: {sign}. {CLONE_HARM}");
+            *stop = Failure::of(stop.class(), stop.diagnostic().detail(doubt)).coded(stop.code());
+        }
+    }
     let raises_gap_loss = may_lack_deletes || (facts.mode == Mode::ChangeEvents && passes_gap);
     let takes_snapshot = recovery.is_none() && matches!(decision, Decision::SnapshotAgain { .. });
     let snapshot_gap = (facts.mode == Mode::Outbox && passes_gap && takes_snapshot)

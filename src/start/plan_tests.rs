@@ -626,6 +626,48 @@ fn an_automatic_recovery_stops_on_a_server_that_may_be_a_clone() {
 }
 
 #[test]
+fn no_setting_passes_a_gap_on_a_server_that_may_be_a_clone() {
+    let answers = Answers {
+        was_restored: Some(false),
+        has_rows: Some(true),
+        diverged_by_ms: Some(i64::MAX),
+        ..Answers::default()
+    };
+    let incidents = [
+        Incident::SlotDropped,
+        Incident::SlotInvalidated,
+        Incident::SlotAdvanced,
+        Incident::PublicationDropped,
+        Incident::Restored,
+        Incident::RestoredAndCaughtUp,
+    ];
+    let histories = [History::Streamed];
+    for_each_start(
+        &histories,
+        &[Writer::Itself],
+        &incidents,
+        |original, past, facts| {
+            if original.snapshot.mode == SnapshotMode::InitialOnly {
+                return;
+            }
+            let mut connector = original.clone();
+            connector.recovery.host_checksum ^= 1;
+            match plan(facts, &Request::dry_run(&connector, None), &answers) {
+                Err(NoPlan::Rejected(failure))
+                | Ok(Plan {
+                    start: Start::Decided(Decision::Stop(failure)),
+                    ..
+                }) => assert!(
+                    failure.to_string().contains("may be a clone"),
+                    "{past:?}: {failure}"
+                ),
+                other => panic!("{past:?}, {:?}: {other:?}", Policy::of(&connector)),
+            }
+        },
+    );
+}
+
+#[test]
 fn the_default_recovery_replaces_only_stops() {
     let incidents = [&HARMLESS[..], &GAPS].concat();
     assert_plans(&HISTORIES, &WRITERS, &incidents, |case, plan, _| {

@@ -91,7 +91,7 @@ impl Recovery {
                 recovery.stop = Some((stop.code(), stop.diagnostic()));
             }
             if request.command.is_none() && recovery.mark.is_some() && facts.offset().is_some() {
-                reject_clone(recovery, facts, request.connector, answers)?;
+                reject_clone(facts, &recovery.request, &recovery.reason, request, answers)?;
             }
         }
         Ok(recovery)

@@ -372,24 +372,31 @@ impl StartupState<'_> {
             .filter(|&end| end < at)
     }
 
-    /// The step that loses least, among those that are not rejected in this state.
-    fn next_step(&self, gap: &Gap) -> NextStep {
-        let can_recover = self.mode == Mode::Outbox
+    fn can_recover(&self) -> bool {
+        self.mode == Mode::Outbox
             && self.is_comparable
             && self.policy.snapshot != SnapshotMode::InitialOnly
             && self
                 .stored
-                .is_none_or(|it| it.snapshot != SnapshotState::Unfinished);
+                .is_none_or(|it| it.snapshot != SnapshotState::Unfinished)
+    }
+
+    /// The step that loses least, among those that are not rejected in this state.
+    fn next_step(&self, gap: &Gap) -> NextStep {
         match (gap, self.previous_slot) {
             (_, Some(slot)) => NextStep::UseSlot(slot.to_owned()),
-            _ if can_recover => NextStep::Recover,
-            (Gap::Foreign { .. }, _) => self.step_past_foreign_offset(),
+            (Gap::Foreign { .. }, _) => self.step_to_this_server(),
+            _ if self.can_recover() => NextStep::Recover,
             _ => NextStep::Snapshot,
         }
     }
 
-    /// A reset would forget that the topics have records from elsewhere, whose deletes no snapshot has.
-    fn step_past_foreign_offset(&self) -> NextStep {
+    /// The step by which an operator confirms that this server continues the offset of another one. A reset would
+    /// forget that the topics have records from elsewhere, whose deletes no snapshot has.
+    pub(super) fn step_to_this_server(&self) -> NextStep {
+        if self.can_recover() {
+            return NextStep::Recover;
+        }
         let mode = self.policy.snapshot;
         if mode == SnapshotMode::InitialOnly {
             return NextStep::ResetOffset;

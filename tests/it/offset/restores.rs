@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use crate::changes;
 use crate::publish::inheritance::adopt_as_advised;
+use crate::support::advice::Follower;
 use crate::support::command::run_files;
+use crate::support::connector::write_files;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
@@ -288,4 +290,29 @@ fn no_kind_of_last_commit_raises_a_false_alarm() {
     }
     let mut tail = changes::tail(&scene, "orders");
     assert_eq!(changes::summary(tail.so_far()), "c1");
+}
+
+#[test]
+fn change_events_pass_a_gap_under_another_host_only_by_the_advised_steps() {
+    let mut scene = changes::scene("other_host");
+    scene.sql("insert into orders values (1), (2)");
+    let original = changes::connector(&scene).set("snapshot.mode", "when_needed");
+    let mut walpost = Walpost::start(&scene.worker(), &[&original]);
+    walpost.wait_streaming();
+    let mut tail = changes::tail(&scene, "orders");
+    tail.at_least(2);
+    walpost.stop();
+    scene.drop_slot();
+    scene.sql("insert into orders values (3); delete from orders where id = 1");
+
+    let moved = original.set("database.hostname", "localhost");
+    let files = write_files(&scene.worker(), &[&moved]);
+    let mut follower = Follower::new(files.last().unwrap());
+    let mut walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    let followed = follower.follow(&mut walpost, scene.client());
+    let transcript = &follower.transcript;
+    assert!(followed.is_ok(), "{followed:?}\n{transcript}");
+    assert!(transcript.contains("offsets set"), "{transcript}");
+    assert!(changes::summary(tail.complete()).starts_with("r1 r2 r2 r3 d1"));
+    walpost.stop();
 }

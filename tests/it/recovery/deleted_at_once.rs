@@ -133,6 +133,10 @@ fn a_copy_that_was_promoted_while_the_original_ran_is_not_recovered_automaticall
     outbox
         .spawn()
         .expect_exit(3, &["may be a clone", "walpost recover"]);
+    outbox = outbox.set("snapshot.mode", "when_needed");
+    outbox
+        .spawn()
+        .expect_exit(3, &["may be a clone", "walpost recover"]);
 
     outbox = outbox.set("database.port", &primary.port().to_string());
     outbox.deliver(5..=5);
