@@ -24,6 +24,9 @@ const ADD_KEY: &str = "Add a primary key that is not deferrable, because no repa
 const HIDE_AGAIN: &str = "Hide the values again, because a repair would publish them. The status then \
     shows the command that repairs the topic.";
 
+const AFTER_OLD_KEYS: &str = "A consumer that has read an old key's tombstone after the row's new record may have \
+    deleted a live row. No comparison shows that, so only a snapshot ends this warning.";
+
 /// Returns the problems for the tables that may differ from their topics. Tables that cannot be
 /// repaired yet are reported separately, so that the repair command works for the others.
 pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
@@ -31,7 +34,26 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
         .iter()
         .filter(|table| !is_corrected_automatically(table))
         .partition(|table| table.causes == [MarkCause::Unknown]);
+    let (rekeyed, marked): (Vec<_>, Vec<_>) = marked
+        .into_iter()
+        .partition(|table| needs_only_snapshot(table));
     let mut notes = Vec::new();
+    if let Some(note) = note(&rekeyed, AFTER_OLD_KEYS) {
+        let expressions: Vec<_> = rekeyed
+            .iter()
+            .map(|table| table_expression(&table.table))
+            .collect();
+        let mut words = vec!["snapshot", "--wait"];
+        words.extend(
+            expressions
+                .iter()
+                .flat_map(|table| ["--table", table.as_str()]),
+        );
+        notes.push(note.step(Step::walpost(
+            "Once all consumers have caught up, take the snapshot",
+            &words,
+        )));
+    }
     for obstacle in [
         Some(RepairObstacle::LostRule),
         Some(RepairObstacle::NoKey),
@@ -77,6 +99,14 @@ pub(super) fn automatic_note(marked: &[MarkedTable]) -> Option<Problem> {
         .collect();
     let remedy = "Do nothing. Consumers have the old values until the snapshot completes.";
     Some(note(&tables, remedy)?.at(Severity::Well))
+}
+
+/// Whether the table's old keys were deleted, and a snapshot ends all its causes.
+fn needs_only_snapshot(table: &MarkedTable) -> bool {
+    table.has(MarkKind::DeletedRows)
+        && table.no_repair.is_none()
+        && !table.has(MarkKind::OldKeys)
+        && !table.has(MarkKind::LeftoverRows)
 }
 
 fn note(marked: &[&MarkedTable], remedy: &str) -> Option<Problem> {

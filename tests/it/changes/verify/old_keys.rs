@@ -12,6 +12,7 @@ use crate::changes::{scene, summary, tail};
 use crate::support::command::binary;
 use crate::support::pause::Pauses;
 use crate::support::registry::Registry;
+use crate::support::table_oracle::problems;
 use crate::support::{Connector, Scene, Worker, http, wait};
 
 const ROWS: &str = "insert into orders values (1, 'a'), (2, 'b')";
@@ -105,7 +106,14 @@ fn the_advised_commands_replace_old_keys_in_one_and_in_several_partitions() {
     assert_eq!(live_keys(&site, "item"), 101);
     assert_eq!(live_keys(&site, "orders"), 2);
     assert_eq!(marks(&mut site), ["item second_snapshot_due"]);
-    paste(&output, "--wait");
+    assert!(output.contains("--wait"), "{output}");
+    let status = site.walpost.get("/status").json();
+    let step = &problems(&status)[0]["steps"][0]["text"];
+    let (step, port) = (step.as_str().unwrap(), site.walpost.port());
+    paste(
+        &format!("  {step} --url http://127.0.0.1:{port}"),
+        "snapshot",
+    );
     assert!(marks(&mut site).is_empty());
 
     site.deliver("alter table orders rename id to code");
