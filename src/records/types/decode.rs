@@ -19,6 +19,7 @@ use crate::records::value::{Struct, Value};
 /// Average days of a month, as Debezium counts an interval.
 const DAYS_PER_MONTH: f64 = 365.25 / 12.0;
 const MILLIS_PER_DAY: i64 = 86_400_000;
+const END_OF_DAY: &str = "24:00:00Z";
 
 /// A value, and whether a part of it was lost on the way and reads as NULL.
 #[derive(Debug, Clone, PartialEq)]
@@ -104,8 +105,8 @@ impl Codec {
             Codec::Timestamp(mode, precision) => {
                 timestamp(*mode, *precision, calendar::parse_timestamp(text)?)?
             }
-            // In other zones, Debezium takes the end of the day for its start.
-            Codec::TimeZoned if text == "24:00:00+00" => Value::String("24:00:00Z".into()),
+            // In another zone, 24:00 is an ordinary time of the UTC day.
+            Codec::TimeZoned if text == "24:00:00+00" => Value::String(END_OF_DAY.into()),
             Codec::TimeZoned => {
                 Value::String(calendar::iso_time(calendar::parse_zoned_time(text)?).into())
             }
@@ -264,6 +265,9 @@ pub(super) fn time<'a>(mode: TimeMode, precision: Precision, micros: i64) -> Opt
             Value::Int64(micros)
         }
         (TimeMode::Nanoseconds, _) => Value::Int64(micros * 1000),
+        (TimeMode::IsoString, _) if micros == MILLIS_PER_DAY * 1000 => {
+            Value::String(END_OF_DAY.into())
+        }
         (TimeMode::IsoString, _) => Value::String(calendar::iso_time(micros).into()),
         (TimeMode::Connect, _) => Value::Date(micros / 1000),
     })

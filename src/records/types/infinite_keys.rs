@@ -1,4 +1,5 @@
-//! What infinity is in the key of a change event: the dates that it overflows to in Debezium 3.6.
+//! What infinity is in the key of a change event: the dates that it overflows to in Debezium 3.6. The time 24:00
+//! likewise overflows to 00:00 in an ISO text.
 //!
 //! A key only identifies its row. With other bytes, the row's next record would not replace its last one.
 
@@ -23,6 +24,9 @@ pub(super) fn of_days(days: &str) -> Option<&'static str> {
 impl Codec {
     /// The text to decode for a key column's `text`.
     pub(in crate::records) fn key_text<'a>(&self, text: &'a str) -> &'a str {
+        if matches!(self, Codec::Time(TimeMode::IsoString, _)) && text == "24:00:00" {
+            return "00:00:00";
+        }
         if !matches!(self, Codec::Date(_)) {
             return text;
         }
@@ -60,6 +64,29 @@ mod tests {
     use super::super::{calendar, decode, literal};
     use super::*;
     use crate::config::IntervalMode;
+
+    #[test]
+    fn the_end_of_the_day_is_kept_except_in_an_iso_key() {
+        let precision = super::super::Precision::Micros;
+        for (mode, expected, in_key) in [
+            (
+                TimeMode::IsoString,
+                Value::String("24:00:00Z".into()),
+                "00:00:00",
+            ),
+            (TimeMode::Adaptive, Value::Int64(86_400_000_000), "24:00:00"),
+            (
+                TimeMode::Nanoseconds,
+                Value::Int64(86_400_000_000_000),
+                "24:00:00",
+            ),
+            (TimeMode::Connect, Value::Date(MILLIS_PER_DAY), "24:00:00"),
+        ] {
+            let micros = calendar::parse_time("24:00:00").unwrap();
+            assert_eq!(decode::time(mode, precision, micros), Some(expected));
+            assert_eq!(Codec::Time(mode, precision).key_text("24:00:00"), in_key);
+        }
+    }
 
     #[test]
     fn infinity_is_the_end_of_the_range_except_in_a_key() {

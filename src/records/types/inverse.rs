@@ -37,6 +37,9 @@ impl Codec {
             Codec::Time(mode, precision) => {
                 let is_adaptive = *mode == TimeMode::Adaptive;
                 let at = instant(unit(*mode, is_adaptive && *precision == Precision::Millis))?;
+                if at.as_nanosecond() == NANOS_PER_DAY {
+                    return Some("24:00:00".to_owned());
+                }
                 at.strftime("%T%.f").to_string()
             }
             Codec::Timestamp(mode, precision) => {
@@ -98,6 +101,7 @@ mod tests {
                 Some("2020-01-02"),
             ),
             (time(TimeMode::Adaptive), "1500", Some("00:00:01.5")),
+            (time(adaptive), "86400000000", Some("24:00:00")),
             (time(adaptive), "1500000", Some("00:00:01.5")),
             (timestamp(adaptive), "1500", Some("1970-01-01 00:00:01.5")),
             (
