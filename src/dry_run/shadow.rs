@@ -8,7 +8,9 @@ use super::driver::Run;
 use super::{Router, changes, outbox_events};
 use crate::common::error::Failure;
 use crate::common::log::error;
-use crate::config::Config;
+use crate::config::{Config, SourceConnector, Worker};
+use crate::postgres::Session;
+use crate::start::{StartupFacts, has_omitted_unknown_types};
 
 /// The options of `walpost shadow`.
 #[derive(Debug, Clone)]
@@ -25,6 +27,19 @@ pub(crate) struct ShadowRequest {
     pub(crate) json: bool,
 }
 
+/// The connector with the columns that a start would publish. The startup checks report what cannot be read.
+async fn as_started(worker: &Worker, configured: &SourceConnector) -> SourceConnector {
+    let mut connector = configured.clone();
+    if connector.change_events.is_some()
+        && let Ok(session) = Session::open(&connector.database, "shadow").await
+        && let Ok(facts) = StartupFacts::read(worker, &connector, &session).await
+        && has_omitted_unknown_types(&connector, &facts)
+    {
+        connector.routing.values.include_unknown = Some(false);
+    }
+    connector
+}
+
 /// Compares until the window ends or `stop` is cancelled, passes the report to `output`, and
 /// returns the exit code.
 ///
@@ -36,7 +51,7 @@ pub(crate) async fn shadow(
     stop: &CancellationToken,
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
-    let connector = config.single_source("shadow")?;
+    let connector = &Box::pin(as_started(&config.worker, config.single_source("shadow")?)).await;
     let router = Router::connect(connector, "shadow", Duration::from_secs(10)).await?;
     let run = Run::open(&config.worker, connector, router, request, stop)?;
     let (report, outcome) = match connector.change_events {

@@ -1,12 +1,15 @@
-//! Stops before a record has a column of an unknown type that earlier records of its table lacked, until the file sets
+//! Keeps a column of an unknown type out of a table's records if earlier ones lacked it, until the file sets
 //! `include.unknown.datatypes`. Consumers have never seen that column, so its values may not be meant for them.
+//!
+//! If the offset shows that such columns were left out, as Debezium's does, the connector runs as if the property were
+//! `false`, for as long as its starts find one. Otherwise it stops, because leaving them out could lose values.
 //!
 //! A start examines the catalog. Rows are judged only for what the catalog could not show then: a column that was
 //! dropped while its changes waited, and a table that returns to the publication.
 
 use std::collections::HashMap;
 
-use crate::common::diagnostic::Step;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
@@ -17,6 +20,7 @@ use crate::records::{record_shape, route_table, unknown_columns};
 use crate::source::ResolvedTable;
 use crate::source::row::{Event, Operation, Relation};
 use crate::source::tables::{AllTypes, KnownTables, PartlyPublished, captured_tables};
+use crate::start::{StartupFacts, has_omitted_unknown_types, known_in};
 
 const PROPERTY: &str = "include.unknown.datatypes";
 
@@ -27,7 +31,8 @@ const NAMED_COLUMNS: usize = 20;
 pub(super) enum TypeReview {
     /// With what the offset must store.
     Passed(Option<AllTypes>),
-    Stopped(Failure),
+    /// The columns that records would gain.
+    Unseen(Vec<String>),
 }
 
 impl TypeReview {
@@ -65,11 +70,36 @@ impl TypeReview {
             }
         }
         if !paths.is_empty() {
-            return Ok(Self::Stopped(undecided(&paths)));
+            return Ok(Self::Unseen(paths));
         }
         let next = earlier.after_examining(&captured, position);
         Ok(Self::Passed(Some(next)))
     }
+}
+
+/// Returns the warning if the connector must keep leaving out the columns of unknown types.
+pub(super) async fn continued_omission(
+    session: &Session,
+    connector: &SourceConnector,
+    facts: &StartupFacts,
+) -> Result<Option<Diagnostic>, Failure> {
+    if !has_omitted_unknown_types(connector, facts) {
+        return Ok(None);
+    }
+    let position = facts.server.wal_position;
+    let review = TypeReview::read(session, connector, &known_in(facts), true, position).await?;
+    let TypeReview::Unseen(paths) = review else {
+        return Ok(None);
+    };
+    let warning = Diagnostic::new(format!(
+        "columns of types that Debezium's format lacks stay left out, as in the earlier records: {}",
+        some_of(&paths, NAMED_COLUMNS)
+    ))
+    .detail(format!(
+        "So does any new column of such a type. To publish them, set {PROPERTY}=true, and name any that must \
+         stay out of Kafka in column.exclude.list. To end this warning instead, set it to false."
+    ));
+    Ok(Some(warning))
 }
 
 /// Judges the rows of one attempt.
@@ -158,7 +188,7 @@ fn path(relation: &Relation, position: usize) -> String {
     format!("{}.{}.{column}", relation.schema, relation.table)
 }
 
-fn undecided(paths: &[String]) -> Failure {
+pub(super) fn undecided(paths: &[String]) -> Failure {
     Failure::config(format!(
         "change events would gain columns that their consumers may never have seen: {}",
         some_of(paths, NAMED_COLUMNS)

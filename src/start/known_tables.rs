@@ -2,6 +2,7 @@
 
 use super::StartupFacts;
 use crate::common::log::{LogCode, warn};
+use crate::config::SourceConnector;
 use crate::offset::Offset;
 use crate::source::tables::{KnownTables, LastListing};
 
@@ -44,4 +45,19 @@ pub(crate) fn warn_if_invalid<T>(decoded: Option<T>) -> Option<T> {
         );
     }
     decoded
+}
+
+/// Whether the file leaves `include.unknown.datatypes` unset, and the offset shows that the records so far have lacked
+/// the columns of unknown types. An offset of 0.9.0 or earlier, or one that has lost its tables, does not show that.
+pub(crate) fn has_omitted_unknown_types(connector: &SourceConnector, facts: &StartupFacts) -> bool {
+    let (Some(stored), Some(offset)) = (&facts.stored, &facts.lineage.offset) else {
+        return false;
+    };
+    if connector.change_events.is_none() || connector.routing.values.include_unknown.is_some() {
+        return false;
+    }
+    let is_of_debezium = stored.identity.is_none();
+    let known = known_in(facts);
+    let is_recorded = offset.metadata.stamp.release.is_some() && known.is_listed();
+    known.all_types.is_none() && (is_of_debezium || is_recorded)
 }

@@ -31,7 +31,9 @@ pub(crate) use decision::{Decision, Policy, SlotFate};
 pub(crate) use facts::{StartupFacts, location, server_facts, slot_facts};
 pub(crate) use gap_request::{GapRequest, SlotContent, SlotStart, WalHistory};
 pub(crate) use gather::{Gatherer, Purpose, Step, gather};
-pub(crate) use known_tables::{decode_tables, known_in, listing_in, warn_if_invalid};
+pub(crate) use known_tables::{
+    decode_tables, has_omitted_unknown_types, known_in, listing_in, warn_if_invalid,
+};
 pub(crate) use plan::{NoPlan, Plan, Request, SlotAction, Start, plan};
 pub(crate) use position::wal_evidence_to_keep;
 pub(crate) use probes::{Answers, FoundLateTables, Probe};

@@ -11,7 +11,7 @@ use super::key_refusals::JudgedTables;
 use super::ownership;
 use super::startup::table_wait::{are_stored_tables_dropped, table_problem};
 use super::table_findings::TableFindings;
-use super::unseen_columns::TypeReview;
+use super::unseen_columns::{TypeReview, continued_omission, undecided};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
@@ -134,7 +134,13 @@ pub(crate) async fn check_startup(
             checks.add(Subject::Startup, Outcome::Failed(problem));
             return None;
         }
-        Box::pin(check_unseen_columns(&session, &connector, facts, checks)).await;
+        Box::pin(check_unseen_columns(
+            &session,
+            &mut connector,
+            facts,
+            checks,
+        ))
+        .await;
     }
     if let Some(Ok(gatherer)) = &mut gathering {
         let checked = gatherer.run_through(Step::Wal, &connector);
@@ -321,19 +327,26 @@ async fn verify_names(
     }
 }
 
-/// Fails if a start would stop at a column of an unknown type that earlier records lacked.
+/// Reports the columns of unknown types that earlier records lacked, and leaves them out where a start would.
 async fn check_unseen_columns(
     session: &Session,
-    connector: &SourceConnector,
+    connector: &mut SourceConnector,
     facts: &StartupFacts,
     checks: &mut Checks,
 ) {
+    // The review below reports a catalog that cannot be read.
+    if let Ok(Some(warning)) = continued_omission(session, connector, facts).await {
+        connector.routing.values.include_unknown = Some(false);
+        return checks.warn(Subject::Records, warning);
+    }
     let known = known_in(facts);
     let has_offset = facts.stored.is_some();
     let position = facts.server.wal_position;
     match TypeReview::read(session, connector, &known, has_offset, position).await {
         Ok(TypeReview::Passed(_)) => {}
-        Ok(TypeReview::Stopped(failure)) => checks.add(Subject::Records, Outcome::Failed(failure)),
+        Ok(TypeReview::Unseen(paths)) => {
+            checks.add(Subject::Records, Outcome::Failed(undecided(&paths)))
+        }
         Err(failure) => {
             let text = failure.diagnostic().within("columns of unknown types");
             checks.add(Subject::Records, Outcome::not_checked(text));

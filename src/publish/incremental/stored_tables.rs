@@ -11,7 +11,7 @@ use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{HiddenNames, Offset, OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::publish::startup::Prepared;
-use crate::publish::unseen_columns::TypeReview;
+use crate::publish::unseen_columns::{TypeReview, undecided};
 use crate::records::{record_shape, route_table};
 use crate::source::tables::{
     AllTypes, CapturedTables, KnownTables, LastListing, StreamedCauses, captured_tables,
@@ -97,7 +97,7 @@ pub(in crate::publish) async fn adopt_types(
     let all_types = match TypeReview::read(session, connector, &known, has_offset, position).await?
     {
         TypeReview::Passed(all_types) => all_types,
-        TypeReview::Stopped(failure) => return Err(failure),
+        TypeReview::Unseen(paths) => return Err(undecided(&paths)),
     };
     if known.all_types != all_types {
         known.all_types.clone_from(&all_types);

@@ -30,6 +30,7 @@ use super::pipeline::Pipeline;
 use super::pipeline::guards::{GuardedStart, Guards};
 use super::stream::RunningStream;
 use super::tasks::AttemptTasks;
+use super::unseen_columns::continued_omission;
 use super::{Recovered, ownership, possible_loss};
 use crate::common::control::SlotPermit;
 use crate::common::diagnostic::{Diagnostic, Step};
@@ -78,6 +79,17 @@ pub(super) async fn start<'c>(
             break (facts, plan);
         }
     };
+    let omission = continued_omission(&opened.session, &context.connector, &facts);
+    if let Some(warning) = Box::pin(omission).await? {
+        // Everything that a start checks and builds depends on this setting.
+        drop((claim, opened));
+        context.table_log.warn_once(LogCode::ColumnOmitted, warning);
+        Arc::make_mut(&mut context.configured)
+            .routing
+            .values
+            .include_unknown = Some(false);
+        return Box::pin(start(context, learned)).await;
+    }
     let mut ready = Prepared::new(context, learned, opened, claim, facts, &plan).await?;
     let configured = std::mem::replace(&mut context.connector, Arc::clone(&ready.connector));
 

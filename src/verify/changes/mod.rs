@@ -119,9 +119,12 @@ impl<'w> Comparison<'w> {
         configured: &SourceConnector,
     ) -> Result<Self, Failure> {
         let session = Session::open(&configured.database, "verify").await?;
-        let connector = configured.at(session.host());
+        let mut connector = configured.at(session.host());
         let facts = gather(worker, &connector, &session, Purpose::VerifyChanges).await?;
         verify_streaming(&connector, &facts)?;
+        if crate::start::has_omitted_unknown_types(&connector, &facts) {
+            connector.routing.values.include_unknown = Some(false);
+        }
         let known = known_in(&facts);
         let has_same_tables = known.has_lists_of(&connector);
         let has_same_rules = known.is_listed()

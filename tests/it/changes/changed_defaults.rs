@@ -82,7 +82,7 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
     walpost.stop();
     assert_eq!(notices(&scene, &file), [""; 0], "after the upgrade");
 
-    // The start would stop at the new column, which does not hide the notices.
+    // The takeover leaves the new column out by itself.
     scene.sql("alter table orders add area circle");
     let at = scene.confirmed();
     let offset = json!({"lsn_proc": at, "messageType": "COMMIT", "lsn_commit": at, "lsn": at});
@@ -95,7 +95,6 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
             "record.timestamp=processing",
             "value.converter.replace.null.with.default=true",
             "unavailable.value.placeholder=__debezium_unavailable_value",
-            "include.unknown.datatypes=false",
             "migration.strategy=report",
             "event.converting.failure.handling.mode=warn"
         ]
@@ -106,7 +105,9 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
         edited = edited.set(property, value);
     }
     assert_eq!(notices(&scene, &edited), [""; 0], "with the lines");
-    let mut walpost = Walpost::start(&scene.worker(), &[&edited]).allowing("TOAST value");
+    let mut walpost = Walpost::start(&scene.worker(), &[&edited])
+        .allowing("TOAST value")
+        .allowing("stay left out");
     walpost.wait_streaming();
     scene.sql("insert into orders (id, state) values (1, null)");
     let mut orders = tail(&scene, "orders");

@@ -24,6 +24,27 @@ fn last_row(scene: &Scene, connector: &Connector, count: usize) -> Value {
     row
 }
 
+fn store_offset_of_debezium(scene: &mut Scene) {
+    let lsn = scene.confirmed();
+    let offset = json!({"lsn_proc": lsn, "messageType": "COMMIT", "lsn_commit": lsn, "lsn": lsn});
+    store_offset(scene, &scene.name, &offset);
+}
+
+#[test]
+fn verify_compares_a_taken_over_table_without_its_omitted_column() {
+    let mut scene = scene("unknown_verified");
+    scene.sql("alter table orders add at pg_lsn default '0/1'; insert into orders values (1)");
+    let unset = connector(&scene);
+    last_row(&scene, &unset.clone().set(PROPERTY, "false"), 1);
+    store_offset_of_debezium(&mut scene);
+    scene.sql("insert into orders values (2)");
+    let mut walpost = spawn(&scene, &unset);
+    walpost.wait_streaming();
+    tail(&scene, "orders").at_least(2);
+    run_files(&["verify"], &scene.worker(), &[&unset]).expect(0);
+    walpost.stop();
+}
+
 #[test]
 fn a_column_is_published_unless_its_table_was_published_without_it() {
     let mut scene = scene("unknown_types");
@@ -48,17 +69,26 @@ fn a_column_is_published_unless_its_table_was_published_without_it() {
         json!({"id": 3, "note": null})
     );
 
+    store_offset_of_debezium(&mut scene);
     scene.sql("insert into orders (id) values (4)");
-    let texts = ["public.orders.at", "public.orders.waits", PROPERTY];
+    let texts = [
+        "public.orders.at",
+        "public.orders.waits",
+        "stay left out",
+        PROPERTY,
+    ];
     run_files(&["check"], &scene.worker(), &[&unset])
-        .expect(2)
+        .expect(0)
         .says(&texts);
-    spawn(&scene, &unset).expect_exit(2, &texts);
-    let with = unset.clone().set(PROPERTY, "true");
-    assert_eq!(last_row(&scene, &with, 4)["at"], "MC8x");
-
+    assert_eq!(last_row(&scene, &unset, 4), json!({"id": 4, "note": null}));
     scene.sql("insert into orders (id) values (5)");
-    assert_eq!(last_row(&scene, &unset, 5)["at"], "MC8x");
+    assert_eq!(last_row(&scene, &unset, 5), json!({"id": 5, "note": null}));
+
+    scene.sql("insert into orders (id) values (6)");
+    let with = unset.clone().set(PROPERTY, "true");
+    assert_eq!(last_row(&scene, &with, 6)["at"], "MC8x");
+    scene.sql("insert into orders (id) values (7)");
+    assert_eq!(last_row(&scene, &unset, 7)["at"], "MC8x");
 }
 
 #[test]
@@ -78,7 +108,7 @@ fn a_hidden_column_and_a_new_one_need_no_decision() {
 }
 
 #[test]
-fn a_takeover_stops_also_at_a_column_that_only_the_waiting_changes_have() {
+fn a_takeover_stops_at_a_column_that_only_the_waiting_changes_have() {
     let mut scene = scene("unknown_takeover");
     let name = scene.name.clone();
     scene.sql(&format!(
@@ -87,13 +117,10 @@ fn a_takeover_stops_also_at_a_column_that_only_the_waiting_changes_have() {
     scene.sql(&format!(
         "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
     ));
-    let lsn = scene.confirmed();
-    let offset = json!({"lsn_proc": lsn, "messageType": "COMMIT", "lsn_commit": lsn, "lsn": lsn});
-    store_offset(&scene, &name, &offset);
+    store_offset_of_debezium(&mut scene);
     scene.sql("insert into orders values (1, 'a', '0/2')");
     let unset = connector(&scene);
     let texts = ["public.orders.secret", PROPERTY];
-    spawn(&scene, &unset).expect_exit(2, &texts);
     scene.sql("alter table orders drop secret");
     run_files(&["check"], &scene.worker(), &[&unset])
         .expect(2)
