@@ -1,5 +1,9 @@
 //! One attempt to run the connector: from startup to a clean stop or the first error.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
 use tracing::info;
 
 use super::Recovered;
@@ -9,6 +13,7 @@ use super::retry::Reason;
 use super::startup::{Started, start};
 use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
+use crate::common::log::LogCode;
 use crate::observability::{SlotRole, Telemetry, TransportStatus};
 use crate::postgres::is_missing_publication;
 use crate::producer::{Producer, producer_options};
@@ -51,6 +56,7 @@ pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> Attempt
         Err(failure) => (failure, None),
     };
     let failure = restart_after_fallback(learned, failure);
+    let failure = extend_sender_timeout(context, learned, failure);
     let failure = with_kafka_user(context, classify_access_failure(context, learned, failure));
     let failure = context.snapshot_handover.on_failure(failure);
     learned.lacked_publication |= is_missing_publication(&failure);
@@ -67,6 +73,39 @@ async fn paused_before_active(mut control: Control, telemetry: Telemetry) {
     while !control.is_paused() || telemetry.role() == SlotRole::Active {
         control.pause_changed().await;
     }
+}
+
+/// A conversion blocks the thread that sends status updates, so Postgres closes the connection during a long one. A
+/// frozen process looks the same, but only a conversion recurs at the same offset. Later attempts then allow for it.
+fn extend_sender_timeout(
+    context: &mut Context,
+    learned: &mut Learned,
+    failure: Failure,
+) -> Failure {
+    let silence = Duration::from_millis(context.longest_silence_ms.swap(0, Relaxed));
+    let was_allowed = context
+        .configured
+        .wal_sender_timeout
+        .is_some_and(|timeout| timeout.is_zero() || timeout > silence);
+    if silence.is_zero() || was_allowed || failure.class() != Class::Retriable {
+        return failure;
+    }
+    let cause = format!(
+        "converting an event, or a pause of the process, took {} ms, which exceeds slot.wal.sender.timeout.ms",
+        silence.as_millis()
+    );
+    if learned.silent_at.replace(learned.stored) != Some(learned.stored) {
+        return failure.detail(format!("Before that, {cause}."));
+    }
+    let timeout = silence.saturating_mul(3);
+    Arc::make_mut(&mut context.configured).wal_sender_timeout = Some(timeout);
+    Failure::retriable(cause)
+        .detail(format!(
+            "The connector uses {} ms until it is restarted, so a standby waits that long for the slot of a lost \
+             host. Set the property to keep that value.",
+            timeout.as_millis()
+        ))
+        .coded(LogCode::PostgresUnreachable)
 }
 
 /// Turns the failure into a restart if the batching transport has met an incompatible broker. That can

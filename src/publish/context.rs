@@ -1,6 +1,6 @@
 //! What the attempts of a connector share: its setup, and what they have learned.
 
-use std::sync::atomic::{AtomicBool, AtomicI32};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64};
 use std::sync::{Arc, Once, OnceLock};
 
 use tokio::time::Instant;
@@ -62,6 +62,8 @@ pub(crate) struct Context {
     shutdown_deadline: OnceLock<Instant>,
     /// The pid of the connector's latest walsender; 0 before the first stream.
     pub(super) walsender: AtomicI32,
+    /// The longest time for which this attempt has missed `wal_sender_timeout`, or 0.
+    pub(super) longest_silence_ms: Arc<AtomicU64>,
     pub(super) unfenced_standby_warning: Once,
     /// Another process has held the slot since this one last stored an offset.
     pub(super) has_stood_by: Arc<AtomicBool>,
@@ -98,6 +100,8 @@ pub(super) struct Learned {
     pub(super) has_looked_up_names: bool,
     /// The newest stored offset.
     pub(super) stored: Option<Lsn>,
+    /// An attempt has missed `wal_sender_timeout`, and has ended with this stored offset.
+    pub(super) silent_at: Option<Option<Lsn>>,
     /// The largest batch that the brokers accept.
     pub(super) batch_size: BatchSize,
     pub(super) transport_fallback: Fallback,
@@ -125,6 +129,7 @@ impl Context {
             has_loaded_offset: false,
             has_looked_up_names: false,
             stored: None,
+            silent_at: None,
             batch_size: BatchSize::default(),
             transport_fallback: Fallback::default(),
             streaming: Streaming::new(connector.slot.streaming),
@@ -151,6 +156,7 @@ impl Context {
             control,
             requests,
             shutdown_deadline: OnceLock::new(),
+            longest_silence_ms: Arc::default(),
             walsender: AtomicI32::new(0),
             unfenced_standby_warning: Once::new(),
             has_stood_by: Arc::default(),

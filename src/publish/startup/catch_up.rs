@@ -38,6 +38,7 @@ pub(super) async fn publish(
 ) -> Result<bool, Failure> {
     let mut source = read_slot(context, ready, ResumePoint::slot_start(from), None).await?;
     source.report_to(context.losses.clone());
+    source.record_silence_in(context.longest_silence_ms.clone());
     info!(until = %end, "publishing the slot's earlier changes before the snapshot");
     source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
     let enqueued = enqueue(context, ready, EarlierChanges { source, end }).await;

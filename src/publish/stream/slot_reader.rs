@@ -48,6 +48,7 @@ impl<'c> SlotReader<'c> {
         context.observers.horizon.set_stored(at);
         context.telemetry.lock_wait(None);
         context.walsender.store(source.backend_pid(), Relaxed);
+        source.record_silence_in(context.longest_silence_ms.clone());
         Self {
             context,
             source,
@@ -186,6 +187,7 @@ impl EventSource for SlotReader<'_> {
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         self.progress.received(self.source.received());
+        self.source.measure_silence();
         self.update_metrics();
         let mut work = std::pin::pin!(work);
         let context = self.context;

@@ -22,6 +22,7 @@ mod wal_replay;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
@@ -125,6 +126,11 @@ struct StreamLsns {
 struct StatusTimer {
     interval: Duration,
     due: Instant,
+    sent: Instant,
+    /// The server may close the connection after this long without a status update.
+    sender_timeout: Duration,
+    /// See [`Source::record_silence_in`].
+    longest_silence_ms: Arc<AtomicU64>,
     /// A message has arrived since the last status update.
     received_message: bool,
     /// See [`Source::is_reply_requested`].
@@ -183,6 +189,9 @@ impl Source {
             status: StatusTimer {
                 interval: status_interval(options.status_interval, walsender.timeout()),
                 due: Instant::now(),
+                sent: Instant::now(),
+                sender_timeout: walsender.timeout(),
+                longest_silence_ms: Arc::default(),
                 received_message: false,
                 is_reply_requested: false,
                 reply_timeout: reply_timeout.max(options.status_interval.saturating_mul(2)),
@@ -232,6 +241,20 @@ impl Source {
     /// Asks for attention when the changes of a possible partition are skipped.
     pub(crate) fn report_to(&mut self, losses: PossibleLosses) {
         self.losses = Some(losses);
+    }
+
+    /// Keeps in `longest_ms` the longest time without a status update that has exceeded `wal_sender_timeout`.
+    pub(crate) fn record_silence_in(&mut self, longest_ms: Arc<AtomicU64>) {
+        self.status.longest_silence_ms = longest_ms;
+    }
+
+    /// Call this after work that may have blocked the thread, before anything can fail.
+    pub(crate) fn measure_silence(&self) {
+        let silence = self.status.sent.elapsed();
+        if silence > self.status.sender_timeout {
+            let millis = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
+            self.status.longest_silence_ms.fetch_max(millis, Relaxed);
+        }
     }
 
     /// Skips the changes of these outbox tables that were committed before the given LSNs.
@@ -448,6 +471,7 @@ impl Source {
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
+        self.measure_silence();
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
@@ -479,6 +503,7 @@ impl Source {
 
     /// Sends a standby status update and schedules the next one.
     async fn send_status(&mut self, ask_reply: bool) -> Result<(), Failure> {
+        self.measure_silence();
         if self
             .streaming
             .as_ref()
@@ -498,7 +523,8 @@ impl Source {
         if self.connection.is_some() || !self.is_waiting_for_task() {
             self.connection()?.send(&update).await?;
         }
-        self.status.due = Instant::now() + self.status.interval;
+        self.status.sent = Instant::now();
+        self.status.due = self.status.sent + self.status.interval;
         Ok(())
     }
 

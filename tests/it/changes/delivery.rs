@@ -284,3 +284,21 @@ fn only_a_lasting_standby_warns_that_kafka_does_not_fence_it() {
     assert_eq!(log.matches(FENCING).count(), 1);
     assert!(log.find("waiting as standby").unwrap() < log.find(FENCING).unwrap());
 }
+
+#[test]
+fn a_conversion_that_outlasts_the_sender_timeout_makes_progress() {
+    let mut scene = scene("long_conversion");
+    scene.sql("alter table orders add numbers numeric(30, 10)[]");
+    let connector = connector(&scene)
+        .set("slot.wal.sender.timeout.ms", "1000")
+        .set("transforms", "unwrap,slim")
+        .set("transforms.unwrap.type", "ExtractNewRecordState")
+        .set("transforms.slim.type", "ReplaceField$Value")
+        .set("transforms.slim.exclude", "numbers");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    scene.sql("insert into orders select 1, 'a', array_agg(n) from generate_series(1, 600000) n");
+    walpost.wait_log("until it is restarted");
+    tail(&scene, "orders").at_least(1);
+    walpost.stop();
+}
