@@ -12,7 +12,9 @@ use crate::sql::file;
 use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::command::{PAYLOAD_MARKER, no_secret};
 use crate::support::kafka::{Kafka, Options};
-use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, ports, postgres, wait};
+use crate::support::{
+    Browser, Connector, Postgres, Scene, Walpost, cleanup, http, ports, postgres, wait,
+};
 
 pub(super) const GROUP: &str = "consumer.override.group.id";
 
@@ -86,6 +88,12 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     browser.wait_text(&cell("Delivery time"), " ms", wait::SOON);
     let exact_time = browser.run("return document.querySelector('.figures time').title");
     assert!(exact_time.as_str().unwrap().ends_with(" UTC"));
+    // A chart has a title too.
+    wait::until("the lag has a chart", wait::SOON, || {
+        browser.run("return document.querySelector('svg title') !== null") == true
+    });
+    let title = browser.run("return document.title");
+    assert_eq!(title, "All is well – walpost");
     expect_sound(&browser);
 
     scene.kafka.kill_node(0);
@@ -150,6 +158,41 @@ fn an_unreachable_process_leaves_no_verdict_on_its_pages() {
             "Unreachable – walpost"
         );
     }
+}
+
+#[test]
+fn a_page_works_with_credentials_in_its_url_and_asks_for_a_changed_password() {
+    let browser = Browser::start();
+    let scene = Scene::new("page");
+    let users = cleanup::folder("users").join("users");
+    std::fs::write(&users, "ann=first\n").unwrap();
+    let worker = scene
+        .worker()
+        .set("rest.users.file", &users.display().to_string());
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let host = format!("127.0.0.1:{}", walpost.port());
+    let path = format!("/page/connectors/{}", scene.name);
+    browser.open(&format!("http://ann:first@{host}{path}"));
+    browser.wait_text("#head", "streaming", wait::SOON);
+    press(&browser, "Pause");
+    press(&browser, "Pause");
+    browser.wait_text("#head", "paused", wait::SOON);
+    assert_eq!(browser.text("#old"), "");
+
+    std::fs::write(&users, "ann=second\n").unwrap();
+    let text = browser.wait_text("body", "Sign in again", wait::SOON);
+    assert!(!text.contains("paused"), "{text}");
+    assert_eq!(browser.run("return document.title"), "Sign in – walpost");
+    let link = browser.run("return document.querySelector('#old a').href");
+    assert_eq!(link, format!("http://{host}{path}"));
+    // The rejected requests.
+    browser.complaints();
+    inspect(&browser, "sign-in");
+
+    browser.open(&format!("http://ann:second@{host}/"));
+    press(&browser, "Resume");
+    press(&browser, "Resume");
+    browser.wait_text("main h1", "All is well", wait::SOON);
 }
 
 /// What a fleet looks like on a night of that sort.

@@ -6,6 +6,8 @@ const byId = (id) => document.getElementById(id);
 const main = document.querySelector("main");
 // Paths are relative to the overview, which a proxy may serve below a prefix.
 const root = new URL("..", document.currentScript.src);
+// fetch rejects a URL with credentials. The browser remembers those of the page's own URL.
+root.username = root.password = "";
 const request = (path, options) => fetch(new URL(path, root), {
     cache: "no-store", headers: { "Content-Type": "application/json" }, signal: AbortSignal.timeout(12000), ...options,
 });
@@ -62,35 +64,48 @@ async function part(answer) {
 }
 
 async function refresh() {
-    let old = false;
     try {
-        const fresh = await part(await request(main.dataset.live));
-        const title = fresh.querySelector("title")?.textContent;
+        const answer = await request(main.dataset.live);
+        if (answer.status === 401) return showNotice("sign-in");
+        const fresh = await part(answer);
+        const title = fresh.querySelector("title:not(svg title)")?.textContent;
         patch(main, fresh.querySelector("main") ?? fresh);
         document.title = title ?? `${main.querySelector("h1").textContent} – walpost`;
         loadLetters();
         renewSearch();
-    } catch {
-        old = true;
+        showNotice(null);
+    } catch (error) {
+        showNotice(error.name === "TimeoutError" && await asksForPassword() ? "sign-in" : "unreachable");
     }
-    showUnreachable(old);
 }
 
+/** A request also times out while the browser shows its password prompt. One without credentials never prompts. */
+async function asksForPassword() {
+    const answer = await request("page/style.css", { credentials: "omit", signal: AbortSignal.timeout(EVERY) }).catch(() => null);
+    return answer?.status === 401;
+}
+
+/** The id of the template that is shown instead of the content. */
+let shownNotice = null;
+
 /** An old verdict may be wrong by now, so the notice replaces the content and the title. */
-function showUnreachable(isUnreachable) {
+function showNotice(id) {
+    if (id === shownNotice) return;
+    shownNotice = id;
     const notice = byId("old");
-    if (!isUnreachable) notice.replaceChildren();
-    else if (notice.hidden) {
-        notice.replaceChildren(byId("unreachable").content.cloneNode(true));
-        byId("old-time").textContent = byId("time")?.textContent ?? "unknown";
-        document.title = "Unreachable – walpost";
-    }
-    notice.hidden = !isUnreachable;
-    main.hidden = isUnreachable;
+    notice.hidden = !id;
+    main.hidden = !!id;
+    if (!id) return notice.replaceChildren();
+    notice.replaceChildren(byId(id).content.cloneNode(true));
+    byId("old-time").textContent = byId("time")?.textContent ?? "unknown";
+    // Without the outdated credentials that the page's URL may have.
+    notice.querySelector("a")?.setAttribute("href", location.origin + location.pathname);
+    document.title = `${byId(id).dataset.title} – walpost`;
 }
 
 async function live() {
-    if (!document.hidden) await refresh();
+    // Each further request would open the browser's password prompt again.
+    if (!document.hidden && shownNotice !== "sign-in") await refresh();
     setTimeout(live, EVERY);
 }
 
