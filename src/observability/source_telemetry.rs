@@ -198,6 +198,9 @@ impl Telemetry {
         let role = SlotRole::of(self.reporter.board.lock().current_state());
         if role != SlotRole::Standby {
             self.topic(topic).add_without_progress(bytes);
+            self.reporter
+                .last_delivered_us
+                .store(Now::read().unix_us, Ordering::Relaxed);
         }
     }
 

@@ -148,6 +148,7 @@ impl Telemetry {
         TopicCounter {
             totals,
             reporter: Arc::clone(&self.reporter),
+            has_events: true,
         }
     }
 
@@ -297,9 +298,18 @@ impl Telemetry {
 pub(crate) struct TopicCounter {
     totals: Arc<TopicTotals>,
     reporter: Arc<Reporter>,
+    has_events: bool,
 }
 
 impl TopicCounter {
+    /// For a topic of heartbeats or dead letters, whose records are progress but deliver no event.
+    pub(crate) fn without_events(self) -> Self {
+        Self {
+            has_events: false,
+            ..self
+        }
+    }
+
     /// Counts acknowledged records and their bytes, without a lock or an allocation.
     pub(crate) fn add(&self, records: u64, bytes: u64) {
         self.totals.events.fetch_add(records, Ordering::Relaxed);
@@ -313,9 +323,15 @@ impl TopicCounter {
                 .snapshotted
                 .fetch_add(records, Ordering::Relaxed);
         }
+        let now_us = Now::read().unix_us;
         self.reporter
-            .last_delivered_us
-            .store(Now::read().unix_us, Ordering::Relaxed);
+            .last_progress_us
+            .store(now_us, Ordering::Relaxed);
+        if self.has_events && records > 0 {
+            self.reporter
+                .last_delivered_us
+                .store(now_us, Ordering::Relaxed);
+        }
     }
 
     /// Counts an acknowledged heartbeat record. Heartbeats can overtake events, so one does not
@@ -374,7 +390,9 @@ pub(super) struct Reporter {
     /// over all topics.
     pub(super) delivered: AtomicU64,
     pub(super) delays: LatencyHistogram,
-    last_delivered_us: AtomicI64,
+    pub(super) last_delivered_us: AtomicI64,
+    /// When any record was last acknowledged, or a sink last committed a batch.
+    pub(super) last_progress_us: AtomicI64,
     /// The time from the connector's registration to its last liveness heartbeat.
     last_beat_ms: AtomicU64,
     pub(super) recent: Mutex<ActivityLog>,
@@ -398,6 +416,7 @@ impl Reporter {
             delivered: AtomicU64::default(),
             delays: LatencyHistogram::default(),
             last_delivered_us: AtomicI64::default(),
+            last_progress_us: AtomicI64::default(),
             last_beat_ms: AtomicU64::default(),
             recent: Mutex::default(),
             source: SourceReports::default(),
@@ -431,7 +450,7 @@ impl Reporter {
             .saturating_sub(last)
     }
 
-    /// When Kafka last acknowledged a record, microseconds since the Unix epoch.
+    /// When an event was last delivered or applied, microseconds since the Unix epoch.
     pub(super) fn last_delivered_us(&self) -> Option<i64> {
         match self.last_delivered_us.load(Ordering::Relaxed) {
             0 => None,

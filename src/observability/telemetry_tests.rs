@@ -67,3 +67,15 @@ fn only_who_has_a_slot_can_be_the_one_that_has_it() {
     assert_eq!(observability.role("view"), Some(SlotRole::None));
     assert_eq!(observability.role("nobody"), None);
 }
+
+#[test]
+fn only_a_delivered_event_is_the_last_event() {
+    let reporter = Arc::new(Reporter::new(About::example(), Now::read()));
+    let telemetry = Telemetry::new(Arc::clone(&reporter));
+    telemetry.topic("letters").without_events().add(1, 10);
+    // A sink's batch of duplicates.
+    telemetry.topic("orders").add(0, 10);
+    assert_eq!(reporter.last_delivered_us(), None);
+    telemetry.replayed("orders", 10);
+    assert!(reporter.last_delivered_us().is_some());
+}

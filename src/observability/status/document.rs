@@ -301,7 +301,7 @@ impl ConnectorStatus {
         if self.direction != Direction::Sink {
             return;
         }
-        self.events_per_second += other.events_per_second;
+        self.merge_deliveries(other);
         for problem in &other.reported_problems {
             let is_same = |own: &Problem| own.title == problem.title && own.cause == problem.cause;
             if problem.is_readiness_only() || !self.reported_problems.iter().any(is_same) {
@@ -310,6 +310,28 @@ impl ConnectorStatus {
             }
         }
         self.sink.merge(&other.sink);
+    }
+
+    /// The delivery time is weighted by the workers' event rates. If both are idle, it is that of
+    /// the worker with the last event.
+    fn merge_deliveries(&mut self, other: &Self) {
+        let own_age = self.last_delivered_seconds_ago.unwrap_or(f64::INFINITY);
+        let is_newer = other
+            .last_delivered_seconds_ago
+            .is_some_and(|age| age < own_age);
+        if is_newer {
+            self.last_delivered_seconds_ago = other.last_delivered_seconds_ago;
+        }
+        let rate = self.events_per_second + other.events_per_second;
+        self.recent_delivery_seconds =
+            match (self.recent_delivery_seconds, other.recent_delivery_seconds) {
+                (Some(own), Some(theirs)) if rate > 0.0 => {
+                    Some((own * self.events_per_second + theirs * other.events_per_second) / rate)
+                }
+                (own, theirs) if is_newer => theirs.or(own),
+                (own, theirs) => own.or(theirs),
+            };
+        self.events_per_second = rate;
     }
 
     pub(crate) fn has_change_events(&self) -> bool {

@@ -106,10 +106,11 @@ impl Sender {
         self.producer.expect_topics(topics, on_progress).await
     }
 
-    /// Looks up or creates a topic, for [`Sender::find_topic`].
+    /// Looks up or creates a topic of the dead-letter queue, for [`Sender::find_topic`].
     pub(super) async fn prepare_topic(&mut self, topic: &str) -> Result<(), Failure> {
         self.producer.prepare(topic).await?;
-        self.add_topic(topic);
+        let counter = self.telemetry.topic(topic).without_events();
+        self.counters.add_topic(topic, counter);
         Ok(())
     }
 

@@ -101,6 +101,7 @@ impl Publisher {
         produce::flush_within(&mut open.producer, ACK_TIMEOUT).await?;
         self.telemetry
             .topic(&record.topic)
+            .without_events()
             .add_heartbeat(record.size() as u64);
         *clients = Some(open);
         Ok(())

@@ -314,6 +314,31 @@ mod tests {
     }
 
     #[test]
+    fn the_last_event_and_the_delivery_time_of_a_sink_cover_every_worker() {
+        // The age of the last event, the event rate and the delivery time.
+        for (here, peer, expected) in [
+            ((90.0, 0.0, 5.0), (1.0, 2.0, 1.0), (1.0, 1.0)),
+            ((90.0, 0.0, 5.0), (70.0, 0.0, 1.0), (70.0, 1.0)),
+            ((1.0, 1.0, 5.0), (2.0, 3.0, 1.0), (1.0, 2.0)),
+        ] {
+            let mut by_worker = FiguresByWorker::new();
+            by_worker.insert("idle".to_owned(), Ok(vec![working(Direction::Sink)]));
+            for (worker, (age, rate, seconds)) in [("here", here), ("peer", peer)] {
+                let mut figures = working(Direction::Sink);
+                figures.last_delivered_seconds_ago = Some(age);
+                figures.events_per_second = rate;
+                figures.recent_delivery_seconds = Some(seconds);
+                by_worker.insert(worker.to_owned(), Ok(vec![figures]));
+            }
+            for owner in by_worker.keys() {
+                let merged = of(&by_worker, owner, "orders").unwrap();
+                assert_eq!(merged.last_delivered_seconds_ago, Some(expected.0));
+                assert_eq!(merged.recent_delivery_seconds, Some(expected.1));
+            }
+        }
+    }
+
+    #[test]
     fn a_sink_is_not_well_without_the_status_of_a_worker_that_may_run_it() {
         for (error, is_known) in [
             (PeerError::Unreachable, false),

@@ -181,6 +181,7 @@ fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
     ];
     expect_text(&browser, "#letters-part", &listed);
     browser.wait_text("#verdict", "3 dead", SOON);
+    browser.wait_text("#figures", "since the start", SOON);
     inspect(&browser, "dead-letters");
 
     // Another name for the same listener has no write access.
@@ -234,6 +235,7 @@ fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
     press(&browser, "Cancel");
     confirm("Discard", 1);
     browser.wait_text("#letters-part", "2 pending", SOON);
+    browser.wait_text("#figures", "since the start", SOON);
     confirm("Replay", 2);
     browser.wait_text("#letters-part", "1 pending", SOON);
     assert_eq!(numbers(&scene.records("order")), [2]);

@@ -1,6 +1,8 @@
 //! The problems of a sink: records that it does not apply, missing topics, and warnings about its
 //! read model.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::current::earlier_error;
 use super::{NOTICEABLE, Problem, ProblemKind, STALL_MAX};
 use crate::common::diagnostic::Diagnostic;
@@ -118,8 +120,8 @@ fn awaited_server(stall: &SinkStall) -> Option<LogCode> {
 /// Returns a problem if a sink has recently neither measured its consumer lag nor applied an event.
 fn unmeasured(reporter: &Reporter, board: &Board, now: Now) -> Option<Problem> {
     let age = now.since(board.sink.backlog_at?);
-    let applied_us = reporter.last_delivered_us();
-    let is_applying = applied_us.is_some_and(|us| now.unix_us - us < micros(STALL_MAX));
+    let committed_us = reporter.last_progress_us.load(Relaxed);
+    let is_applying = now.unix_us - committed_us < micros(STALL_MAX);
     (age > STALL_MAX && !is_applying).then(|| {
         let reason = format!(
             "consumer lag could not be measured for {} s, and nothing is being committed",
