@@ -44,6 +44,24 @@ impl Action {
     }
 }
 
+/// The records that one request has discarded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DiscardedLetters {
+    pub(crate) count: usize,
+    /// The first few event ids. The audit topic has all.
+    pub(crate) event_ids: Vec<String>,
+}
+
+impl DiscardedLetters {
+    pub(crate) fn of(audits: &[Audit]) -> Self {
+        let ids = audits.iter().filter_map(|audit| audit.event_id.clone());
+        Self {
+            count: audits.len(),
+            event_ids: ids.take(3).collect(),
+        }
+    }
+}
+
 /// One audit record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Audit {

@@ -28,7 +28,7 @@ mod pending;
 mod waiting;
 
 pub(crate) use advice::{default_order_lacks_acl, loss_warning, replay_step};
-pub(crate) use audit::{Action, Audit};
+pub(crate) use audit::{Action, Audit, DiscardedLetters};
 pub(crate) use checkpoint::LetterCheckpoint;
 pub(crate) use ledger::{Ledger, LetterTally};
 pub(crate) use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};

@@ -23,7 +23,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::{Config, Connector, DeadLetters, SinkConnector, Worker};
-use crate::deadletter::{LetterId, Log};
+use crate::deadletter::{DiscardedLetters, LetterId, Log};
 use crate::mark::mark_published;
 use crate::sink::visit_letters;
 use replay::Replay;
@@ -58,7 +58,7 @@ pub(crate) enum Settled {
         /// Further lines of the answer.
         notes: Vec<String>,
     },
-    Discarded(usize),
+    Discarded(DiscardedLetters),
 }
 
 impl<'c> Queue<'c> {
@@ -236,7 +236,7 @@ pub(crate) async fn waiting_letters(
 impl fmt::Display for Settled {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Settled::Discarded(count) => write!(f, "discarded {}", letters(*count)),
+            Settled::Discarded(discarded) => write!(f, "discarded {}", letters(discarded.count)),
             Settled::Replayed {
                 count,
                 blocked,

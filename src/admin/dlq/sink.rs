@@ -4,7 +4,7 @@ use super::{Entry, Selection, Settled, all_blocked, letters, none};
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::{DeadLetters, SinkConnector};
-use crate::deadletter::FoundLetter;
+use crate::deadletter::{DiscardedLetters, FoundLetter};
 use crate::sink::{self, Replayed, Selector, SinkLetter};
 
 type Found = FoundLetter<SinkLetter>;
@@ -65,11 +65,11 @@ pub(super) async fn discard(
     topics: &DeadLetters,
     filter: &Selection,
     by: &str,
-) -> Result<usize, Failure> {
+) -> Result<DiscardedLetters, Failure> {
     let selected: Selector<'_> = &|found: &Found| filter.takes(Entry::Sink(found));
     // Also without a match, this releases the keys whose records are lost.
     match sink::discard(sink, topics, selected, (by, wall_clock_ms())).await? {
-        0 => Err(none()),
-        count => Ok(count),
+        DiscardedLetters { count: 0, .. } => Err(none()),
+        discarded => Ok(discarded),
     }
 }

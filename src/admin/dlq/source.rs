@@ -7,7 +7,7 @@ use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::wall_clock_ms;
 use crate::config::{DeadLetters, SourceConnector, Worker};
-use crate::deadletter::{Action, Audit, FoundLetter, Letter, Log, News};
+use crate::deadletter::{Action, Audit, DiscardedLetters, FoundLetter, Letter, Log, News};
 use crate::producer::Producer;
 use crate::publish::produce;
 
@@ -99,13 +99,13 @@ pub(super) async fn each(
     taken.and(news)
 }
 
-/// Marks the matching pending records as discarded and returns their number.
+/// Marks the matching pending records as discarded.
 pub(super) async fn discard(
     source: Source<'_>,
     log: &Log,
     filter: &Selection,
     by: &str,
-) -> Result<usize, Failure> {
+) -> Result<DiscardedLetters, Failure> {
     log.create(true).await?;
     let mut audits = Auditor::open(source, by).await?;
     let mut audited = Vec::new();
@@ -121,7 +121,7 @@ pub(super) async fn discard(
     }
     audits.write(&audited).await?;
     checkpoint_after_command(source, log, news, audited.len()).await;
-    Ok(audited.len())
+    Ok(DiscardedLetters::of(&audited))
 }
 
 /// Writes a checkpoint if one is due after a command has `settled` letters. A failure costs only time, and

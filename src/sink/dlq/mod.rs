@@ -29,7 +29,9 @@ use super::position::store;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::{DeadLetters, SinkConnector};
-use crate::deadletter::{Action, Audit, FoundLetter, Ledger, LetterId, Log, Unlike};
+use crate::deadletter::{
+    Action, Audit, DiscardedLetters, FoundLetter, Ledger, LetterId, Log, Unlike,
+};
 use crate::kafka::Offsets;
 use crate::postgres::Transactional;
 use blocks::{Aggregate, LetterPosition};
@@ -328,7 +330,7 @@ pub(crate) async fn discard(
     topics: &DeadLetters,
     selected: Selector<'_>,
     by: ActorAndTime<'_>,
-) -> Result<usize, Failure> {
+) -> Result<DiscardedLetters, Failure> {
     let log = Log::new(&sink.name, topics, &sink.producer);
     let mut audits = Vec::new();
     visit_letters(sink, &log, |found| {
@@ -338,13 +340,13 @@ pub(crate) async fn discard(
         Ok(())
     })
     .await?;
-    let count = audits.len();
+    let discarded = DiscardedLetters::of(&audits);
     let db = if topics.by_aggregate {
         Some(Transactional::connect(&sink.database, "dlq").await?)
     } else {
         None
     };
-    if count > 0 {
+    if discarded.count > 0 {
         let writer = DlqWriter::open(sink, topics).await?;
         for chunk in audits.chunks(BATCH_RECORDS) {
             writer.write_audits(chunk).await?;
@@ -355,7 +357,7 @@ pub(crate) async fn discard(
     if let Some(db) = db {
         reconcile_blocks(&db, sink, topics).await?;
     }
-    Ok(count)
+    Ok(discarded)
 }
 
 fn audit(

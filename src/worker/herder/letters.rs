@@ -7,8 +7,9 @@ use tokio::time::timeout;
 use super::claim::Claim;
 use super::offsets::run_local_on_thread;
 use super::{ConfigStore, Herder, REQUEST_TIMEOUT, Refusal, find};
-use crate::admin::dlq::{Queue, Selection, waiting_letters};
+use crate::admin::dlq::{Queue, Selection, Settled, waiting_letters};
 use crate::common::error::Failure;
+use crate::common::text::and_more;
 use crate::config::{Config, Definition};
 use crate::observability::OperatorAction;
 
@@ -108,7 +109,7 @@ impl Herder {
             match &settled {
                 Ok(done) => {
                     tracing::info!(connector = name, by, "{done}");
-                    running.succeeded(done);
+                    running.succeeded(activity(done));
                 }
                 Err(failure) => {
                     tracing::info!(connector = name, by, "dead letters: {failure}");
@@ -133,6 +134,18 @@ impl Herder {
                 .map(|entry| self.definition.with(name, &entry.properties.0)),
         };
         found.ok_or_else(|| Refusal::Unknown(format!("Connector {name} not found")))
+    }
+}
+
+/// Names discarded events, because the list of pending records no longer has them.
+fn activity(settled: &Settled) -> String {
+    match settled {
+        Settled::Discarded(discarded) if !discarded.event_ids.is_empty() => {
+            let ids = &discarded.event_ids;
+            let more = and_more((discarded.count - ids.len()) as u64);
+            format!("{settled} (event {}{more})", ids.join(", "))
+        }
+        _ => settled.to_string(),
     }
 }
 

@@ -247,7 +247,10 @@ fn dead_letters_are_replayed_and_discarded_one_by_one_by_those_who_may() {
     assert_eq!(numbers(&scene.records("order")), [2, 3, 4]);
     let results = [
         "replay failed",
-        "discard succeeded",
+        &format!(
+            "discard succeeded: discarded 1 dead letter (event {})",
+            event_id(1)
+        ),
         "replayed 2 dead letters",
     ];
     expect_text(&browser, "#activity", &results);
