@@ -366,7 +366,11 @@ static RULES: &[Rule] = &[
     rule_of(SLOT_HELD, Class::Retriable, "in use by another process"),
     rule_of("55P03", Class::Retriable, ""),
     rule_of("57014", Class::Retriable, "the statement was cancelled"),
-    rule_of("57P01", Class::Retriable, "the server is shutting down"),
+    rule_of(
+        "57P01",
+        Class::Retriable,
+        "Postgres has ended the session, as pg_terminate_backend or a restart does",
+    ),
     rule_of("57P02", Class::Retriable, "the server has crashed"),
     rule_of(
         "57P03",
