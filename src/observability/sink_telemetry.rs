@@ -1,9 +1,10 @@
 //! The [`Telemetry`] methods that only a sink connector uses.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use super::clock::Now;
-use super::reports::Backlog;
+use super::reports::{Backlog, State};
 use super::status::lasting::ListedLosses;
 use super::status::sink::SinkFigures;
 use super::status::stalls::SinkStall;
@@ -45,6 +46,15 @@ impl Telemetry {
             .board
             .lock()
             .backlog(backlog, done, Now::read());
+    }
+
+    /// Reports the lag of all partitions of a failed sink by topic, or `None` if it cannot be measured.
+    pub(crate) fn total_lag(&self, records: Option<BTreeMap<String, u64>>) {
+        let mut board = self.reporter.board.lock();
+        // A measurement may end after the restart.
+        if matches!(board.current_state(), State::Stopped { .. }) {
+            board.sink.total_lag = records;
+        }
     }
 
     /// Replaces the list of a sink's stalled partitions and tasks.

@@ -52,6 +52,7 @@ pub(crate) use dlq::{
     order_warning, replay, replay_may_reorder, visit_letters,
 };
 pub(crate) use locate::{SinkState, locate};
+pub(crate) use monitor::after_failure::monitor_failed_sink;
 use monitor::lag_monitor::LagMonitor;
 use monitor::progress::Progress;
 pub(crate) use position::applied::{AppliedOffsets, is_sink_commit};

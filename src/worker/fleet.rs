@@ -323,8 +323,8 @@ struct Supervisor {
     memory: SourceMemory,
     /// Counts pending dead-letter records, also while the connector is stopped or has failed.
     dlq_monitor: Option<Monitor>,
-    /// Measures the slot of a failed source until its next start.
-    slot_monitor: Option<DropGuard>,
+    /// Measures the slot of a failed source, or the lag of a failed sink, until its next start.
+    failure_monitor: Option<DropGuard>,
     keeps_running: bool,
     /// Cancelled when the process shuts down.
     stop: CancellationToken,
@@ -347,7 +347,7 @@ impl Supervisor {
         let memory = SourceMemory::new(&telemetry);
         let mut supervisor = Self {
             dlq_monitor: assignment.monitor_dlq(&telemetry, &memory),
-            slot_monitor: None,
+            failure_monitor: None,
             keeps_running: fleet.keeps_running,
             telemetry,
             requests: SourceRequests::default(),
@@ -443,7 +443,7 @@ impl Supervisor {
     }
 
     fn on_failure(&mut self, failure: &Failure) {
-        if !self.keeps_running || self.stop.is_cancelled() {
+        if self.stop.is_cancelled() {
             return;
         }
         let assignment = &self.assignment;
@@ -455,27 +455,31 @@ impl Supervisor {
                 .failed(failure.code(), failure.class(), failure.diagnostic());
         }
         let has_run = self.observability.has_run(name);
-        if awaits_operator(failure.class(), failure.code(), has_run) {
+        if self.keeps_running && awaits_operator(failure.class(), failure.code(), has_run) {
             info!(
                 "the process keeps running (--keep-running); the connector stays failed until you \
                  restart it or the process"
             );
         }
-        if let Connector::Source(source) = &assignment.connector {
-            let monitor = publish::monitor_failed_source(
+        let monitor = match &assignment.connector {
+            Connector::Source(source) if self.keeps_running => publish::monitor_failed_source(
                 &assignment.worker,
                 source,
                 &assignment.definition,
                 &self.telemetry,
-            );
-            self.slot_monitor = monitor
-                .inspect_err(|failure| error!(failure.code(), "{failure}"))
-                .ok();
-        }
+            ),
+            Connector::Sink(sink) => {
+                sink::monitor_failed_sink(sink, &assignment.definition, &self.telemetry)
+            }
+            _ => return,
+        };
+        self.failure_monitor = monitor
+            .inspect_err(|failure| error!(failure.code(), "{failure}"))
+            .ok();
     }
 
     fn start(&mut self) {
-        self.slot_monitor = None;
+        self.failure_monitor = None;
         // The slot may have been dropped since the last run.
         self.telemetry.set_capturing(false);
         self.telemetry.begin_run();

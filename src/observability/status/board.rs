@@ -127,6 +127,7 @@ impl Board {
         self.end_table_wait(now);
         let lasted = self.state_age(now);
         self.source.change_state(&self.state, lasted, &state, now);
+        self.sink.total_lag = None;
         match state {
             State::Starting => self.blocked = None,
             // The active process delivers what was pending here.
@@ -301,8 +302,8 @@ impl Board {
         let lag = self.source.lag(Stage::Delivered, now);
         let records = self
             .sink
-            .backlog_now()
-            .map(|backlog| backlog.records.values().sum());
+            .lag_records()
+            .map(|records| records.values().sum());
         let behind = LagPoint {
             seconds: lag.seconds,
             amount: lag.bytes.or(records),

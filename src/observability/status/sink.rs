@@ -30,6 +30,8 @@ pub(in crate::observability) struct SinkBoard {
     pub(in crate::observability) figures: SinkFigures,
     /// The records and events that the sink has yet to apply; `None` while they are unknown.
     backlog: Option<Backlog>,
+    /// The lag of all partitions of a failed sink. It is no metric, because those are added up across processes.
+    pub(in crate::observability) total_lag: Option<BTreeMap<String, u64>>,
     /// When a sink last reported its backlog, known or not.
     pub(super) backlog_at: Option<Instant>,
     /// The sink's stalled partitions and tasks, the longest stall first.
@@ -46,6 +48,9 @@ pub(in crate::observability) struct SinkBoard {
 #[serde(default)]
 pub(crate) struct SinkStatus {
     pub(crate) lag_records: Option<BTreeMap<String, u64>>,
+    /// Whether `lag_records` also covers the partitions of other processes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_lag_total: bool,
     pub(crate) waiting_events: Option<u64>,
     pub(crate) oldest_waiting_seconds: Option<u64>,
     #[serde(flatten)]
@@ -67,6 +72,11 @@ impl SinkBoard {
         self.backlog.as_ref()
     }
 
+    pub(super) fn lag_records(&self) -> Option<&BTreeMap<String, u64>> {
+        let own = self.backlog.as_ref().map(|backlog| &backlog.records);
+        self.total_lag.as_ref().or(own)
+    }
+
     /// Discards the measurements that a stopped sink no longer updates. Its warnings stay.
     pub(super) fn stop(&mut self) {
         self.backlog = None;
@@ -80,7 +90,8 @@ impl SinkStatus {
     pub(in crate::observability) fn new(board: &SinkBoard, problems: &[Problem], now: Now) -> Self {
         let backlog = board.backlog_now();
         Self {
-            lag_records: backlog.map(|backlog| backlog.records.clone()),
+            lag_records: board.lag_records().cloned(),
+            is_lag_total: board.total_lag.is_some(),
             waiting_events: backlog.map(|backlog| backlog.events),
             oldest_waiting_seconds: backlog.map(|backlog| backlog.oldest.as_secs()),
             figures: Some(board.figures.clone()),
@@ -96,6 +107,13 @@ impl SinkStatus {
 
     /// Adds the consumer lag of the partitions that the sink consumes on another worker.
     pub(super) fn merge(&mut self, other: &Self) {
+        if self.is_lag_total {
+            return;
+        }
+        if other.is_lag_total {
+            self.is_lag_total = true;
+            self.lag_records = None;
+        }
         for (topic, lag) in other.lag_records.iter().flatten() {
             let lags = self.lag_records.get_or_insert_default();
             *lags.entry(topic.clone()).or_default() += lag;

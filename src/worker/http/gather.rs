@@ -339,6 +339,26 @@ mod tests {
     }
 
     #[test]
+    fn the_lag_that_failed_workers_have_measured_counts_once() {
+        let mut by_worker = FiguresByWorker::new();
+        for (worker, lag, has_failed) in [
+            ("a", 4, false),
+            ("b", 9, true),
+            ("c", 5, false),
+            ("d", 9, true),
+        ] {
+            let mut figures = working(Direction::Sink);
+            figures.sink.lag_records = Some([("orders".to_owned(), lag)].into());
+            figures.sink.is_lag_total = has_failed;
+            by_worker.insert(worker.to_owned(), Ok(vec![figures]));
+        }
+        for owner in by_worker.keys() {
+            let merged = of(&by_worker, owner, "orders").unwrap();
+            assert_eq!(merged.sink.lag_records.unwrap()["orders"], 9, "{owner}");
+        }
+    }
+
+    #[test]
     fn a_sink_is_not_well_without_the_status_of_a_worker_that_may_run_it() {
         for (error, is_known) in [
             (PeerError::Unreachable, false),

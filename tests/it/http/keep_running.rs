@@ -216,6 +216,13 @@ fn a_failed_sink_outweighs_other_failures_which_alone_end_the_process() {
     wait::throughout("the process runs", Duration::from_secs(1), || {
         walpost.is_running()
     });
+    let page = format!("/page/connectors/{}", view.name);
+    wait::until("the page has the lag", wait::SOON, || {
+        walpost
+            .get(&page)
+            .body
+            .contains("<dt>Lag</dt><dd>4 records")
+    });
 
     let files = write_files(&scene.worker(), &[&view]);
     let offset = format!("{}:0=1", scene.topic("loan"));
