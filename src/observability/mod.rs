@@ -51,6 +51,7 @@ pub(crate) use status::proof::{
     PossibleLossReport, PossibleLossStatus, UnverifiedReport, VerificationReport,
 };
 pub(crate) use status::recent::RecentActivity;
+pub(crate) use status::reconciliation::ReconciliationScope;
 pub(crate) use status::remedies::corrective_action;
 pub(crate) use status::role::SlotRole;
 pub(crate) use status::run::RunStatus;

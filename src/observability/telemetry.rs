@@ -16,7 +16,7 @@ use super::status::board::Board;
 use super::status::change_events::ChangeEventReports;
 use super::status::concerns::ConcernKind;
 use super::status::recent::ActivityLog;
-use super::status::reconciliation::ReconciliationRun;
+use super::status::reconciliation::{ReconciliationRun, ReconciliationScope};
 use super::status::servers::Servers;
 use super::status::source::SourceReports;
 use crate::common::diagnostic::{ConnectorFiles, Diagnostic};
@@ -126,10 +126,20 @@ impl Telemetry {
     }
 
     /// Reports a finished reconciliation run, with the number of keys in each class of finding. The
-    /// class becomes a metric label.
-    pub(crate) fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
+    /// class becomes a metric label. The next run begins after `interval`.
+    pub(crate) fn reconciled(
+        &self,
+        findings: Vec<(&'static str, u64)>,
+        interval: Duration,
+        scope: ReconciliationScope,
+    ) {
         let at_us = Now::read().unix_us;
-        self.reporter.board.lock().reconciled = Some(ReconciliationRun { findings, at_us });
+        self.reporter.board.lock().reconciled = Some(ReconciliationRun {
+            findings,
+            at_us,
+            interval,
+            scope,
+        });
     }
 
     /// Returns the event counter of `topic`. The lookup takes a lock, so callers should keep the

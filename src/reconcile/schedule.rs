@@ -7,12 +7,13 @@ use std::time::Duration;
 use tracing::{debug, info};
 
 use super::consumer::UnknownGroup;
+use super::database::BEGINNING;
 use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
 use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
 use crate::common::log::warn;
 use crate::config::{Connector, Definition, Reconciliation};
-use crate::observability::{About, Direction, State, Telemetry};
+use crate::observability::{About, Direction, ReconciliationScope, State, Telemetry};
 use crate::outbound::credentials::{self, CredentialSource, Credentials};
 use crate::postgres::report_blocked_sessions;
 
@@ -124,6 +125,14 @@ async fn once(reconciliation: &Reconciliation, telemetry: &Telemetry) -> Result<
     let mut findings = FindingClass::ALL.map(|class| (class.label(), 0));
     let run = Run::open(reconciliation, &request).await?;
     telemetry.state(State::Reconciling);
+    let scope = ReconciliationScope {
+        all_rows: run.report.since() == BEGINNING,
+        repairs_log: reconciliation.repair_log.is_some(),
+        repairs_read: reconciliation
+            .read
+            .as_ref()
+            .is_some_and(|read| read.repair.is_some()),
+    };
     let compared = run.compare(|finding| {
         let label = finding.class.label();
         let found = findings.iter_mut().find(|(class, _)| *class == label);
@@ -138,7 +147,7 @@ async fn once(reconciliation: &Reconciliation, telemetry: &Telemetry) -> Result<
         unknown = totals.unknown,
         "compared"
     );
-    telemetry.reconciled(findings.to_vec());
+    telemetry.reconciled(findings.to_vec(), reconciliation.interval, scope);
     Ok(())
 }
 

@@ -72,6 +72,27 @@ impl FindingClass {
         }
     }
 
+    /// What it says of a key, for the status.
+    pub(crate) fn meaning(self) -> &'static str {
+        match self {
+            FindingClass::MissingEvent => {
+                "The business row has no event, or only one of an earlier version."
+            }
+            FindingClass::OrphanEvent => {
+                "An event has no business row. Find the code that wrote the event or deleted the row."
+            }
+            FindingClass::MismatchWrite => {
+                "The business row and its latest event contradict each other. Fix the code that wrote the wrong one."
+            }
+            FindingClass::MismatchRead => {
+                "The read model is wrong, although its consumer has caught up."
+            }
+            FindingClass::InFlight => {
+                "The event may still reach the read model, so this is no difference."
+            }
+        }
+    }
+
     /// Whether it is about business rows and events, which one statement reads together.
     pub(super) fn is_of_source(self) -> bool {
         matches!(

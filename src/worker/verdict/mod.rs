@@ -15,6 +15,7 @@ mod note;
 mod notes;
 mod outage;
 mod partitions;
+mod reconciliation;
 #[cfg(test)]
 mod recorded_tests;
 mod recovery;

@@ -2,7 +2,7 @@
 //! status in Kafka Connect.
 
 use super::words::{lasting, many};
-use super::{ObservedConnector, marks};
+use super::{ObservedConnector, marks, reconciliation};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::LogCode;
 use crate::common::text::and_more;
@@ -528,18 +528,6 @@ fn delays(figures: &ConnectorStatus, reported: &[Problem]) -> Vec<Problem> {
         );
         notes.push(note.since(oldest));
     }
-    if let differences @ 1.. = figures.differences() {
-        notes.push(
-            Problem::new(
-                &format!("Reconciliation found {}", many(differences, "difference")),
-                "",
-                LogCode::ReconcileFoundDifferences,
-            )
-            .step(Step::walpost(
-                "List the keys; add --repair to repair them",
-                &["reconcile"],
-            )),
-        );
-    }
+    notes.extend(reconciliation::note(figures));
     notes
 }

@@ -85,7 +85,7 @@ fn with_figures() -> Vec<(String, ConnectorStatus)> {
         ),
         (
             Reconciliation,
-            json!({ "reconciliation": { "findings": { "LOST": 1 } } }),
+            json!({ "reconciliation": { "findings": { "ORPHAN_EVENT": 1 } } }),
         ),
     ];
     let changed = |(direction, changes): (Direction, Value)| {

@@ -26,7 +26,11 @@ pub(crate) fn working(direction: Direction) -> ConnectorStatus {
     let telemetry = observability.connector(about("orders", direction));
     telemetry.state(Doing::Streaming);
     telemetry.backlog(Some(Backlog::default()));
-    telemetry.reconciled(vec![("LOST", 0)]);
+    telemetry.reconciled(
+        vec![("LOST", 0)],
+        std::time::Duration::from_secs(300),
+        Default::default(),
+    );
     let status = serde_json::to_vec(&ProcessStatus::new(&observability)).unwrap();
     parse(&status).unwrap().remove(0)
 }

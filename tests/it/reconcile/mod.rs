@@ -9,10 +9,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use crate::http::page::inspect;
 use crate::sql::resend::scene;
+use crate::support::advice::paste;
 use crate::support::command::{Finished, run_files, show_files};
 use crate::support::pause::Pauses;
-use crate::support::{Connector, Scene, Walpost, postgres, wait};
+use crate::support::{Browser, Connector, Scene, Walpost, postgres, wait};
 
 /// The published outbox has identifiers of its own.
 const ORDERS: &str = "
@@ -225,6 +227,32 @@ fn on_a_schedule_differences_are_counted_and_end_nothing() {
     walpost.stop();
     let whole = "select count(*) from reconcile_report where since = '-infinity'";
     assert_eq!(scene.number(whole), Some(1), "one of all runs");
+}
+
+/// The first run compares all rows, so it also finds a difference that is older than the window.
+#[test]
+fn the_page_explains_a_difference_and_its_steps_repair_it() {
+    let browser = Browser::start();
+    let mut scene = five_orders();
+    scene.sql("update orders set updated_at = now() - interval '3 days' where id = 'O-1004'");
+    let file = orders(&scene).set("reconcile.all.interval.ms", "3600000");
+    let mut walpost = Walpost::start(&scene.worker(), &[&file]);
+    let port = walpost.port();
+    browser.open(&format!(
+        "http://127.0.0.1:{port}/page/connectors/{}",
+        scene.name
+    ));
+    browser.wait_text(
+        "#verdict",
+        "MISSING_EVENT (1 key): The business row has no event",
+        wait::SOON,
+    );
+    browser.wait_text("#figures", "next run in 4 min", wait::SOON);
+    inspect(&browser, "reconciliation");
+    let list = browser.text("#verdict .step");
+    paste(&list, port).expect(3).says(&["O-1004"]);
+    paste(&browser.text("#verdict .step:last-of-type"), port).expect(0);
+    paste(&list, port).expect(0);
 }
 
 #[test]

@@ -297,12 +297,29 @@ fn reconciliation(status: &ConnectorStatus) -> Figure {
     };
     let mut figure = Figure::new(many(status.differences(), "difference"))
         .with(Phrase::ago("compared ", last.seconds_ago));
+    // A paused, retrying or failed connector does not keep the schedule.
+    if status.state == "reconciling" {
+        figure
+            .details
+            .extend(last.next_run_in_seconds.map(next_run));
+    }
     for (class, number) in &last.findings {
         if *number > 0 {
-            figure = figure.with(format!("{class} {}", count(*number)));
+            let text = format!("{class} {}", count(*number));
+            figure = figure.with(Phrase::link(&text, "reconcile.md#run-it"));
         }
     }
     figure
+}
+
+fn next_run(seconds: f64) -> Phrase {
+    if seconds < 1.0 {
+        return "next run now".into();
+    }
+    Phrase {
+        time: Some(timestamp(unix_now() + seconds)),
+        ..format!("next run in {}", lasting(seconds)).into()
+    }
 }
 
 fn dead_letters(status: &ConnectorStatus) -> Option<Figure> {
