@@ -47,6 +47,7 @@ pub(crate) use loading::definition::{
 };
 pub(crate) use loading::edits::{EditedFile, FileContent, WatchedFile};
 pub(crate) use loading::effective::EffectiveConfig;
+pub(crate) use loading::implied::add_implied_properties;
 pub(crate) use loading::written::{Properties, mask_java_trace};
 pub(crate) use placeholder::replace_placeholders;
 pub(crate) use plugins::{Plugin, plugins};

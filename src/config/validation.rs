@@ -10,7 +10,7 @@ use super::problem::{Problem, printable};
 use super::properties::{
     CONNECTOR, DATABASE, FRAMEWORK, Family, Kind, OWN, Property, RECONCILE, SINK, Status,
 };
-use super::settings::{Setting, Settings};
+use super::settings::Settings;
 
 /// A property as a form shows it.
 #[derive(Debug, Clone, Serialize)]
@@ -83,10 +83,7 @@ fn known(
 impl Validation {
     /// `config` with the `problems` that were found in it.
     pub(crate) fn new(config: &Properties, problems: &[Problem]) -> Self {
-        let mut settings = Settings::new("");
-        for (name, value) in &config.0 {
-            settings.put(Setting::plain("", name.clone(), value.clone()));
-        }
+        let settings = config.as_settings();
         let families = match (is_reconciliation(&settings), is_sink(&settings)) {
             (true, _) => RECONCILIATIONS,
             (false, true) => SINKS,

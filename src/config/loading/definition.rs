@@ -15,7 +15,7 @@ use super::{legacy, precedence};
 use crate::common::diagnostic::{ConnectorFiles, Step};
 use crate::common::error::Failure;
 use crate::config::check::belongs_to_worker;
-use crate::config::connector::is_sink;
+use crate::config::connector::{is_reconciliation, is_sink};
 use crate::config::files;
 use crate::config::files::Pairs;
 use crate::config::placeholder::disclosure::Secrets;
@@ -465,8 +465,10 @@ impl Definition {
             legacy::upgrade(settings, &worker, self.clustered, &mut findings);
             if self.clustered {
                 leave_out_worker(settings, &mut findings);
-                // Java's workers could not run it without, should they come back.
-                require(settings, &["topic.prefix"], &mut findings);
+                // Java's workers could not run a source without, should they come back.
+                if !is_reconciliation(settings) {
+                    require(settings, &["topic.prefix"], &mut findings);
+                }
             }
             require(settings, &DATABASE, &mut findings);
             environment::warn_of_overwritten_converters(

@@ -21,7 +21,7 @@ use crate::config::problem::Findings;
 use crate::config::settings::{Setting, Settings};
 use crate::config::value;
 
-const SERVER_NAME: &str = "database.server.name";
+pub(super) const SERVER_NAME: &str = "database.server.name";
 
 const TABLE_LISTS: [(&str, &str); 4] = [
     ("table.whitelist", "table.include.list"),

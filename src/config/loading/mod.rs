@@ -5,6 +5,7 @@ pub(super) mod definition;
 pub(super) mod edits;
 pub(super) mod effective;
 pub(super) mod environment;
+pub(super) mod implied;
 pub(super) mod legacy;
 mod precedence;
 mod worker_switch;

@@ -10,6 +10,7 @@ use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLAS
 use crate::config::placeholder::replace_placeholders;
 use crate::config::problem::{salt_start, without_salt};
 use crate::config::properties::{Kind, families};
+use crate::config::settings::{Setting, Settings};
 
 /// What stands before the settings of Kafka producers and consumers in a connector's file.
 pub(in crate::config) const CLIENT_PREFIXES: [&str; 4] = [
@@ -39,6 +40,15 @@ impl Properties {
     /// `connector.class`.
     pub(crate) fn class(&self) -> &str {
         self.0.get("connector.class").map_or("", String::as_str)
+    }
+
+    /// With its placeholders unresolved.
+    pub(in crate::config) fn as_settings(&self) -> Settings {
+        let mut settings = Settings::new("");
+        for (name, value) in &self.0 {
+            settings.put(Setting::plain("", name.clone(), value.clone()));
+        }
+        settings
     }
 
     /// Whether it is one of walpost's own classes, or Debezium's Postgres connector with the Event Router.

@@ -347,11 +347,15 @@ impl Herder {
     /// # Errors
     /// The connector already exists, the configuration is invalid or cannot be stored, or the
     /// worker uses connector files.
-    pub(crate) async fn create(&self, config: Properties, target: Target) -> Result<Info, Refusal> {
+    pub(crate) async fn create(
+        &self,
+        mut config: Properties,
+        target: Target,
+    ) -> Result<Info, Refusal> {
         match &self.store {
             ConfigStore::Files(_) => Err(Refusal::of_files()),
             ConfigStore::Topics(topics) => {
-                self.admit(&config).await?;
+                self.admit(&mut config).await?;
                 let created = topics.configure(self, config, Some(target)).await;
                 created.map(|(info, _)| info)
             }
@@ -370,7 +374,7 @@ impl Herder {
                 if let Some(stored) = topics.entry(config.name())? {
                     config.unmask(&stored.properties);
                 }
-                self.admit(&config).await?;
+                self.admit(&mut config).await?;
                 topics.configure(self, config, None).await
             }
         }

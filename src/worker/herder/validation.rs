@@ -8,7 +8,8 @@ use super::{Herder, Refusal, offsets::run_on_thread, table_wait};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::{
-    Config, Connector, Definition, Field, Plugin, Problem, Properties, Validation, Worker, plugins,
+    Config, Connector, Definition, Field, Plugin, Problem, Properties, Validation, Worker,
+    add_implied_properties, plugins,
 };
 use crate::postgres::Session;
 use crate::worker::cluster::Cluster;
@@ -39,6 +40,7 @@ impl Herder {
         plugin: &str,
         mut config: Properties,
     ) -> Result<Validation, Refusal> {
+        add_implied_properties(&mut config);
         let class = config.class();
         if !class.is_empty() && !names_class(class, plugin) {
             return Err(Refusal::Invalid(format!(
@@ -54,9 +56,10 @@ impl Herder {
         Ok(Validation::new(&config, &problems))
     }
 
-    /// Rejects a configuration that could not run. For a new source that may start before its table
+    /// Completes a configuration, and rejects one that could not run. For a new source that may start before its table
     /// exists, also records whether the table exists.
-    pub(super) async fn admit(&self, config: &Properties) -> Result<(), Refusal> {
+    pub(super) async fn admit(&self, config: &mut Properties) -> Result<(), Refusal> {
+        add_implied_properties(config);
         require_supported_class(config)?;
         let checked = self.checked(config).await;
         let (worker, connector) = checked.map_err(|problems| Refusal::of_problems(&problems))?;

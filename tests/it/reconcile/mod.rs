@@ -9,12 +9,13 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use crate::cluster::takeover::distributed;
 use crate::http::page::inspect;
 use crate::sql::resend::scene;
 use crate::support::advice::paste;
 use crate::support::command::{Finished, run_files, show_files};
 use crate::support::pause::Pauses;
-use crate::support::{Browser, Connector, Scene, Walpost, postgres, wait};
+use crate::support::{Browser, Connector, Scene, Walpost, http, postgres, wait};
 
 /// The published outbox has identifiers of its own.
 const ORDERS: &str = "
@@ -227,6 +228,23 @@ fn on_a_schedule_differences_are_counted_and_end_nothing() {
     walpost.stop();
     let whole = "select count(*) from reconcile_report where since = '-infinity'";
     assert_eq!(scene.number(whole), Some(1), "one of all runs");
+}
+
+#[test]
+fn a_cluster_runs_a_file_without_a_class() {
+    let scene = five_orders();
+    let mut walpost = Walpost::start(&distributed(&scene), &[]);
+    walpost.wait_ready();
+    let json = [("Content-Type", "application/json")];
+    let body = orders(&scene).json();
+    let created = http::send(walpost.port(), "POST", "/connectors", &json, &body).unwrap();
+    assert_eq!(created.status, 201, "{}", created.body);
+    let step = wait::value("the difference is found", wait::SOON, || {
+        let verdict = &walpost.get("/status").json()["verdict"];
+        let step = &verdict["connectors"][0]["problems"][0]["steps"][1]["text"];
+        step.as_str().map(str::to_owned)
+    });
+    paste(&step, walpost.port()).expect(0).says(&["(repaired)"]);
 }
 
 /// The first run compares all rows, so it also finds a difference that is older than the window.

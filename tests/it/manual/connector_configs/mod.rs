@@ -7,15 +7,19 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use serde_json::Value;
+
 use self::cases::Case;
 pub(crate) use self::cases::Servers;
+use crate::cluster::takeover::distributed;
 use crate::support::command::run_with;
+use crate::support::connector::write_files;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::postgres::PASSWORD;
 use crate::support::registry::{CONFLUENT_API, Registry};
 use crate::support::scene::file;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Scene, Tail, Walpost, cleanup, wait};
+use crate::support::{Kafka, Postgres, Scene, Tail, Walpost, cleanup, http, wait};
 use crate::tls::secured_postgres;
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/connector-configs");
@@ -223,6 +227,52 @@ fn every_file_has_a_case() {
 #[test]
 fn run_on_plain_servers() {
     Site::new(Postgres::at_least(17, &[]), Kafka::shared()).run(Servers::Plain, |_| {});
+}
+
+/// The connectors are created stopped, because `run_on_plain_servers` runs them.
+#[test]
+fn a_cluster_accepts_them() {
+    let site = Site::new(Postgres::at_least(17, &[]), Kafka::shared());
+    let scene = Scene::bare(
+        "sample",
+        Arc::clone(&site.postgres),
+        Arc::clone(&site.kafka),
+    );
+    let worker = distributed(&scene)
+        .set("exactly.once.source.support", "enabled")
+        .set("config.providers", "env")
+        .set(
+            "config.providers.env.class",
+            "org.apache.kafka.common.config.provider.EnvVarConfigProvider",
+        );
+    let mut walpost = Walpost::start_files(
+        write_files(&worker, &[]),
+        &[("WALPOST_DB_PASSWORD", PASSWORD)],
+    );
+    walpost.wait_ready();
+    let port = walpost.port();
+    for case in cases::ALL
+        .iter()
+        .filter(|case| case.servers == Servers::Plain)
+    {
+        for file in site.arguments(&[case.files, case.repair].concat(), case, &scene) {
+            let text = fs::read_to_string(&file).unwrap_or_default();
+            let mut body: Value = serde_json::from_str(&text).unwrap_or_default();
+            if body["config"].is_null() {
+                continue;
+            }
+            body["initial_state"] = "STOPPED".into();
+            let json = [("Content-Type", "application/json")];
+            let created =
+                http::send(port, "POST", "/connectors", &json, &body.to_string()).unwrap();
+            assert_eq!(created.status, 201, "{file}: {}", created.body);
+            let path = format!("/connectors/{}", body["name"].as_str().unwrap());
+            assert_eq!(
+                http::send(port, "DELETE", &path, &[], "").unwrap().status,
+                204
+            );
+        }
+    }
 }
 
 #[test]
