@@ -64,6 +64,7 @@ impl ReadModel {
             .replace(":type", "$2")
             .replace(":version", "$3")
             .replace(":payload", "$4::jsonb")
+            .replace(":headers", "'{}'::jsonb")
             .replace(":id", "'an id'");
         Self {
             scene,

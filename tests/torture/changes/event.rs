@@ -39,6 +39,10 @@ pub(super) struct Event {
     pub(super) after: Columns,
     /// For both halves of a key change, the key in the header.
     pub(super) other_key: Option<Value>,
+    /// A header says that a later record replaces its placeholder.
+    pub(super) is_replaced: bool,
+    /// A header says that its large value may be a later one.
+    pub(super) may_be_newer: bool,
 }
 
 impl Event {
@@ -71,6 +75,8 @@ impl Event {
                 .map(Value::take)
                 .and_then(columns)
                 .unwrap_or_default(),
+            is_replaced: record.header("__walpost.value.replaced").is_some(),
+            may_be_newer: record.header("__walpost.value.newer").is_some(),
             other_key: header.map(|key| serde_json::from_str(key).unwrap_or_else(|_| key.into())),
         }
     }

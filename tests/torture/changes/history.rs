@@ -310,6 +310,9 @@ impl<'a> KeyHistory<'a> {
         if !is_snapshot && event.other_key != expected.other_key {
             return Some(format!("the other key is {:?}", event.other_key));
         }
+        if event.is_replaced && event.after.get(BODY).is_none_or(|body| body != PLACEHOLDER) {
+            return Some("it is marked as replaced, but has no placeholder".to_owned());
+        }
         let mut after = event.after.clone();
         if expected.keeps_body && self.stands_for_omitted_body(event, index) {
             after[BODY] = expected.after[BODY].clone();
@@ -317,8 +320,8 @@ impl<'a> KeyHistory<'a> {
         event::difference(&after, &expected.after, is_snapshot)
     }
 
-    /// Whether the body of `event` may stand for the one that the change at `index` has left unchanged. walpost reads
-    /// it later, so it finds any later body of the key, or no row.
+    /// Whether the body of `event` may stand for the one that the change at `index` has left unchanged. Any other
+    /// body than that needs a header, unless its row went without a delete.
     fn stands_for_omitted_body(&self, event: &Event, index: usize) -> bool {
         let Some(body) = event.after.get(BODY) else {
             return false;
@@ -328,10 +331,14 @@ impl<'a> KeyHistory<'a> {
         match (self.history.omitted, event.op) {
             (Omitted::Placeholder, Op::Create | Op::Update) => is_placeholder,
             (Omitted::Read, Op::Create | Op::Update) if is_placeholder => {
-                later.iter().any(|it| it.op == Op::Delete)
+                let has_replacement = later
+                    .iter()
+                    .any(|change| change.op == Op::Delete || !change.keeps_body);
+                (event.is_replaced && has_replacement)
                     || self.expected[index].place < self.history.emptied_at[event.key.0]
                     || !self.migrated.is_current(&event.key, event.suffix)
             }
+            (Omitted::Read, Op::Create | Op::Update) if !event.may_be_newer => false,
             // A row of an incremental snapshot has the changes that were streamed while it waited.
             (Omitted::Read, Op::Create | Op::Update | Op::Incremental) => {
                 later.iter().any(|it| it.after.get(BODY) == Some(body))

@@ -8,7 +8,7 @@ const BUGS_BESIDE_PLACEHOLDERS: [&str; 2] = ["drop-chunk-row", "trust-stream"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Omitted {
-    /// The default: the value that the table has when walpost reads it.
+    /// The default: walpost reads it from the table, and marks the record if that is not the update's own.
     Read,
     /// The file sets `unavailable.value.placeholder`, and consumers keep their earlier value.
     Placeholder,
