@@ -195,7 +195,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("hstore.handling.mode", Kind::Choice(&["json", "map"]), "json", "How hstore is represented."),
         works("money.fraction.digits", Kind::Number(0, 65_535), "2", "Fraction digits of money."),
         works("include.unknown.datatypes", Kind::Flag, "", "Publish a column of a type that Debezium's format lacks, as the bytes of its text. If it is unset, change events have such columns, unless a table was published without one; an outbox leaves them out."),
-        works("unavailable.value.placeholder", Kind::Text, "__debezium_unavailable_value", "If set, replaces an unchanged TOAST value in an UPDATE, as in Debezium. Otherwise change events get that value from the table, and the default only stands in where it cannot be read."),
+        works("unavailable.value.placeholder", Kind::Text, "__debezium_unavailable_value", "If set, replaces an unchanged TOAST value in an UPDATE, as in Debezium. Otherwise change events get that value from the table, and the default only stands in where it no longer exists or cannot be read."),
         no_effect("schema.refresh.mode", Kind::Choice(&["columns_diff", "columns_diff_exclude_unchanged_toast"]), "columns_diff", "When a table's layout is read again.", "the stream reports every schema change"),
         works("schema.name.adjustment.mode", NAMES, "none", "How schema names are adjusted."),
         works("field.name.adjustment.mode", NAMES, "none", "How field names are adjusted."),
