@@ -1,11 +1,27 @@
 # Alert rules for Prometheus. Each runbook_url is a path in this repository: prefix it with the URL
 # of your copy. Adjust the thresholds as needed, and test the rules with `promtool test rules
 # monitoring/alerts_test.yaml`.
+#
+# Processes belong to one installation if their labels differ only in instance, pod, node and
+# pod_template_hash. Every other label separates installations, and stays on their alerts.
 groups:
   - name: walpost
     rules:
+      - record: walpost:connector_target_down
+        # The connectors of each installation that has a target that is down. The rule reads its own
+        # result, so it remembers a connector however long ago a process has reported it.
+        expr: |
+          group without (instance, pod, node, pod_template_hash, role) (
+            last_over_time(walpost_role[2h]) or last_over_time(walpost:connector_target_down[2h])
+          )
+            and ignoring (instance, pod, node, pod_template_hash, connector) up == 0
+
       - alert: WalpostAbsent
-        expr: absent(walpost_build_info)
+        # An installation without a known connector can be recognized only by the name of its job.
+        expr: |
+          absent(walpost_build_info)
+            or max without (instance, pod, node, pod_template_hash) (up{job=~"(?i).*walpost.*"}) == 0
+            unless ignoring (connector) walpost:connector_target_down
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -15,8 +31,8 @@ groups:
       - alert: WalpostNobodyActive
         # A reconciliation reads and is never active.
         expr: |
-          sum by (connector) (walpost_role{role="active"}) == 0
-            unless on (connector) walpost_state{state="reconciling"} == 1
+          sum without (instance, pod, node, pod_template_hash, role) (walpost_role{role="active"}) == 0
+            unless ignoring (instance, pod, node, pod_template_hash, state) walpost_state{state="reconciling"} == 1
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -24,11 +40,12 @@ groups:
           runbook_url: docs/alerts.md#walpostnobodyactive
 
       - alert: WalpostGone
-        # No process reports the connector any more, although other processes are still scraped.
+        # No process reports the connector any more. The 15 min bridge the replacement of a pod.
         expr: |
-          max by (connector) (last_over_time(walpost_role[2h]))
-            unless on (connector) walpost_role
-            and on () walpost_build_info
+          group without (instance, pod, node, pod_template_hash, role) (
+            last_over_time(walpost_role[2h]) or last_over_time(walpost:connector_target_down[15m])
+          )
+            unless ignoring (instance, pod, node, pod_template_hash, role) walpost_role
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -38,7 +55,10 @@ groups:
       - alert: WalpostNeedsAttention
         # Covers every problem of `walpost status`. The level is no label of the alert, so that a
         # change between these levels does not restart the wait.
-        expr: max by (connector) (walpost_status_level{level=~"failed|stalled|attention"}) == 1
+        expr: |
+          max without (instance, pod, node, pod_template_hash, level) (
+            walpost_status_level{level=~"failed|stalled|attention"}
+          ) == 1
         for: 4m
         labels: { severity: warning }
         annotations:
@@ -55,7 +75,9 @@ groups:
 
       - alert: WalpostSlow
         expr: |
-          histogram_quantile(0.99, sum by (connector, le) (rate(walpost_delivery_seconds_bucket[5m]))) > 30
+          histogram_quantile(0.99,
+            sum without (instance, pod, node, pod_template_hash) (rate(walpost_delivery_seconds_bucket[5m]))
+          ) > 30
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -65,11 +87,11 @@ groups:
       - alert: WalpostLagUnknown
         expr: |
           walpost_role{role="active"} == 1
-            and on (instance, connector) walpost_position_bytes{stage="delivered"}
-            unless on (instance, connector) walpost_lag_bytes{stage="delivered"}
+            and ignoring (role, stage) walpost_position_bytes{stage="delivered"}
+            unless ignoring (role, stage) walpost_lag_bytes{stage="delivered"}
             or walpost_state{state=~"streaming|retrying"} == 1
-            and on (instance, connector) walpost_duplicate_events_total
-            unless on (instance, connector) walpost_waiting_events
+            and ignoring (state) walpost_duplicate_events_total
+            unless ignoring (state) walpost_waiting_events
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -124,32 +146,32 @@ groups:
       - alert: WalpostDeadLetters
         # While the count is unknown, the last one holds for 2 h, and new records alert for 15 min.
         expr: |
-          (max by (connector) (walpost_pending_dead_letters)
-            or last_over_time(max by (connector) (walpost_pending_dead_letters)[2h:1m])) > 0
+          (max without (instance, pod, node, pod_template_hash) (walpost_pending_dead_letters)
+            or last_over_time(max without (instance, pod, node, pod_template_hash) (walpost_pending_dead_letters)[2h:1m])) > 0
           or (increase(walpost_dead_letters_total[15m]) > 0
             or walpost_dead_letters_total unless walpost_dead_letters_total offset 15m)
-            unless on (connector) walpost_pending_dead_letters
+            unless ignoring (instance, pod, node, pod_template_hash, cause) walpost_pending_dead_letters
         labels: { severity: warning }
         annotations:
           summary: Events of {{ $labels.connector }} went to the dead-letter topic ({{ or $labels.cause "pending" }})
           runbook_url: docs/alerts.md#walpostdeadletters
 
       - alert: WalpostDeadLettersLost
-        expr: max by (connector) (walpost_lost_dead_letters) > 0
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_lost_dead_letters) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} pending dead-letter records of {{ $labels.connector }} were deleted"
           runbook_url: docs/alerts.md#walpostdeadletterslost
 
       - alert: WalpostEventsMissing
-        expr: max by (connector) (walpost_missing_events) > 0
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_missing_events) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} events of {{ $labels.connector }} are missing from Kafka"
           runbook_url: docs/alerts.md#walposteventsmissing
 
       - alert: WalpostEventsMayBeMissing
-        expr: max by (connector) (walpost_loss_causes) > 0
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_loss_causes) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -157,7 +179,7 @@ groups:
           runbook_url: docs/alerts.md#walposteventsmaybemissing
 
       - alert: WalpostTopicsMayDiffer
-        expr: max by (connector) (walpost_marked_tables) > 0
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_marked_tables) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -165,7 +187,7 @@ groups:
           runbook_url: docs/alerts.md#walposttopicsmaydiffer
 
       - alert: WalpostVerificationFails
-        expr: max by (connector) (walpost_verify_failing) == 1
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_verify_failing) == 1
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -173,7 +195,7 @@ groups:
           runbook_url: docs/alerts.md#walpostverificationfails
 
       - alert: WalpostNotVerified
-        expr: time() - max by (connector) (walpost_verified_through_timestamp_seconds) > 3600
+        expr: time() - max without (instance, pod, node, pod_template_hash) (walpost_verified_through_timestamp_seconds) > 3600
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -181,7 +203,7 @@ groups:
           runbook_url: docs/alerts.md#walpostnotverified
 
       - alert: WalpostMarkingStalled
-        expr: max by (connector) (walpost_mark_failing == 1 or walpost_mark_lag_seconds > 60)
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_mark_failing == 1 or walpost_mark_lag_seconds > 60)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -189,7 +211,7 @@ groups:
           runbook_url: docs/alerts.md#walpostmarkingstalled
 
       - alert: WalpostRowsUnsent
-        expr: max by (connector) (walpost_oldest_unsent_seconds) > 300
+        expr: max without (instance, pod, node, pod_template_hash) (walpost_oldest_unsent_seconds) > 300
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -198,11 +220,11 @@ groups:
 
       - alert: WalpostSinkStands
         expr: |
-          sum by (connector) (walpost_lag_records) > 0
-            unless sum by (connector) (rate(walpost_events_total[10m])) > 0
-            unless sum by (connector) (rate(walpost_duplicate_events_total[10m])) > 0
-            or sum by (connector) (walpost_lag_records or walpost_stalled_seconds * 0)
-            and max by (connector) (walpost_stalled_seconds) > 30
+          sum without (instance, pod, node, pod_template_hash, topic) (walpost_lag_records) > 0
+            unless sum without (instance, pod, node, pod_template_hash, topic) (rate(walpost_events_total[10m])) > 0
+            unless sum without (instance, pod, node, pod_template_hash) (rate(walpost_duplicate_events_total[10m])) > 0
+            or sum without (instance, pod, node, pod_template_hash, topic) (walpost_lag_records or walpost_stalled_seconds * 0)
+            and max without (instance, pod, node, pod_template_hash) (walpost_stalled_seconds) > 30
         for: 10m
         labels: { severity: critical }
         annotations:

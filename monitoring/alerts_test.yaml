@@ -450,3 +450,133 @@ tests:
             exp_annotations:
               summary: The slot of dropping is close to its WAL retention limit
               runbook_url: docs/alerts.md#walpostslotnearlimit
+
+  - name: production dies beside staging, and alerts until its target is removed
+    interval: 1m
+    input_series:
+      - { series: 'up{job="walpost", env="staging", instance="a"}', values: "1x300" }
+      - { series: 'walpost_build_info{job="walpost", env="staging", instance="a"}', values: "1x300" }
+      - { series: 'walpost_role{job="walpost", env="staging", instance="a", connector="shop", role="active"}', values: "1x300" }
+      - { series: 'up{job="walpost", env="prod", instance="b"}', values: "1x10 0x260 stale" }
+      - { series: 'walpost_role{job="walpost", env="prod", instance="b", connector="shop", role="active"}', values: "1x10 stale" }
+    alert_rule_test:
+      - { alertname: WalpostGone, eval_time: 15m, exp_alerts: [] }
+      - alertname: WalpostGone
+        eval_time: 17m
+        exp_alerts: &production
+          - exp_labels: { severity: critical, job: walpost, env: prod, connector: shop }
+            exp_annotations: &gone
+              summary: The process of connector shop has ended
+              runbook_url: docs/alerts.md#walpostgone
+      - { alertname: WalpostGone, eval_time: 270m, exp_alerts: *production }
+      - { alertname: WalpostAbsent, eval_time: 270m, exp_alerts: [] }
+      - { alertname: WalpostGone, eval_time: 290m, exp_alerts: [] }
+
+  - name: the only process dies, and its alert has the labels that route it
+    interval: 1m
+    input_series:
+      - { series: 'up{job="outbox", team="sales", instance="a"}', values: "1x10 0x20 1x10" }
+      - { series: 'walpost_role{job="outbox", team="sales", instance="a", connector="shop", role="active"}', values: "1x10 stale _x20 1x10" }
+    alert_rule_test:
+      - alertname: WalpostGone
+        eval_time: 30m
+        exp_alerts:
+          - { exp_labels: { severity: critical, job: outbox, team: sales, connector: shop }, exp_annotations: *gone }
+      - { alertname: WalpostGone, eval_time: 33m, exp_alerts: [] }
+
+  - name: an installation that Prometheus has never reached
+    interval: 1m
+    input_series:
+      - { series: 'up{job="walpost", env="staging", instance="a"}', values: "1x10" }
+      - { series: 'up{job="walpost", env="staging", instance="b"}', values: "0x10" }
+      - { series: 'walpost_build_info{job="walpost", env="staging", instance="a"}', values: "1x10" }
+      - { series: 'up{job="walpost", env="prod", instance="c"}', values: "0x10" }
+      - { series: 'up{job="postgres", env="prod", instance="d"}', values: "0x10" }
+    alert_rule_test:
+      - alertname: WalpostAbsent
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: walpost, env: prod }
+            exp_annotations:
+              summary: Prometheus cannot scrape any walpost process
+              runbook_url: docs/alerts.md#walpostabsent
+
+  - name: a standby takes over from a dead process, and a rollout replaces both pods, without an alert
+    interval: 1m
+    input_series:
+      - { series: 'walpost_build_info{namespace="staging"}', values: "1x50" }
+      - { series: 'up{job="walpost", namespace="prod", instance="a", pod="a", node="1", pod_template_hash="old"}', values: "1x10 0x20 stale" }
+      - { series: 'up{job="walpost", namespace="prod", instance="b", pod="b", node="2", pod_template_hash="old"}', values: "1x30 stale" }
+      - { series: 'up{job="walpost", namespace="prod", instance="c", pod="c", node="3", pod_template_hash="new"}', values: "_x30 1x20" }
+      - { series: 'walpost_role{job="walpost", namespace="prod", instance="a", pod="a", node="1", pod_template_hash="old", connector="shop", role="active"}', values: "1x10 stale" }
+      - { series: 'walpost_role{job="walpost", namespace="prod", instance="b", pod="b", node="2", pod_template_hash="old", connector="shop", role="active"}', values: "0x10 1x19 stale" }
+      - { series: 'walpost_role{job="walpost", namespace="prod", instance="c", pod="c", node="3", pod_template_hash="new", connector="shop", role="active"}', values: "_x30 1x20" }
+    promql_expr_test:
+      - { expr: 'last_over_time(ALERTS{alertstate="firing"}[50m])', eval_time: 50m, exp_samples: [] }
+
+  - name: pods that never report replace a dead one, with a gap between their targets
+    interval: 1m
+    input_series:
+      - { series: 'up{namespace="prod", instance="a", pod="a"}', values: "1x10 stale" }
+      - { series: 'walpost_role{namespace="prod", instance="a", pod="a", connector="shop", role="active"}', values: "1x10 stale" }
+      - { series: 'up{namespace="prod", instance="b", pod="b"}', values: "_x20 0x120 stale" }
+      - { series: 'up{namespace="prod", instance="c", pod="c"}', values: "_x150 0x10" }
+    alert_rule_test:
+      - alertname: WalpostGone
+        eval_time: 18m
+        exp_alerts: &namespace
+          - { exp_labels: { severity: critical, namespace: prod, connector: shop }, exp_annotations: *gone }
+      - { alertname: WalpostGone, eval_time: 148m, exp_alerts: *namespace }
+      - { alertname: WalpostGone, eval_time: 151m, exp_alerts: *namespace }
+      - { alertname: WalpostGone, eval_time: 160m, exp_alerts: *namespace }
+
+  - name: a healthy installation with the same connector names and address hides no alert, and gets none
+    interval: 1m
+    input_series:
+      - { series: 'walpost_build_info{env="staging", instance="a"}', values: "1x70" }
+      - { series: 'walpost_role{env="prod", instance="a", connector="idle", role="active"}', values: "0x70" }
+      - { series: 'walpost_role{env="staging", instance="a", connector="idle", role="active"}', values: "1x70" }
+      - { series: 'walpost_state{env="prod", instance="a", connector="idle", state="reconciling"}', values: "0x70" }
+      - { series: 'walpost_state{env="staging", instance="a", connector="idle", state="reconciling"}', values: "1x70" }
+      - { series: 'walpost_role{env="prod", instance="a", connector="shop", role="active"}', values: "1x70" }
+      - { series: 'walpost_role{env="staging", instance="a", connector="shop", role="active"}', values: "1x70" }
+      - { series: 'walpost_position_bytes{env="prod", instance="a", connector="shop", stage="delivered"}', values: "7x70" }
+      - { series: 'walpost_position_bytes{env="staging", instance="a", connector="shop", stage="delivered"}', values: "7x70" }
+      - { series: 'walpost_lag_bytes{env="staging", instance="a", connector="shop", stage="delivered"}', values: "0x70" }
+      - { series: 'walpost_status_level{env="prod", instance="a", connector="shop", level="failed"}', values: "1x70" }
+      - { series: 'walpost_status_level{env="staging", instance="a", connector="shop", level="failed"}', values: "0x70" }
+      - { series: 'walpost_delivery_seconds_bucket{env="prod", instance="a", connector="shop", le="60"}', values: "0+1x70" }
+      - { series: 'walpost_delivery_seconds_bucket{env="prod", instance="a", connector="shop", le="+Inf"}', values: "0+1x70" }
+      - { series: 'walpost_dead_letters_total{env="prod", instance="a", connector="shop", cause="poison"}', values: "0+1x70" }
+      - { series: 'walpost_pending_dead_letters{env="staging", instance="a", connector="shop"}', values: "0x70" }
+      - { series: 'walpost_lost_dead_letters{env="prod", instance="a", connector="shop"}', values: "1x70" }
+      - { series: 'walpost_missing_events{env="prod", instance="a", connector="shop"}', values: "1x70" }
+      - { series: 'walpost_loss_causes{env="prod", instance="a", connector="shop"}', values: "1x70" }
+      - { series: 'walpost_marked_tables{env="prod", instance="a", connector="shop"}', values: "1x70" }
+      - { series: 'walpost_verify_failing{env="prod", instance="a", connector="shop"}', values: "1x70" }
+      - { series: 'walpost_verified_through_timestamp_seconds{env="prod", instance="a", connector="shop"}', values: "0x70" }
+      - { series: 'walpost_verified_through_timestamp_seconds{env="staging", instance="a", connector="shop"}', values: "0+60x70" }
+      - { series: 'walpost_mark_failing{env="prod", instance="a", connector="shop"}', values: "1x70" }
+      - { series: 'walpost_oldest_unsent_seconds{env="prod", instance="a", connector="shop"}', values: "400x70" }
+      - { series: 'walpost_lag_records{env="prod", instance="a", connector="view", topic="t"}', values: "5x70" }
+      - { series: 'walpost_lag_records{env="staging", instance="a", connector="view", topic="t"}', values: "5x70" }
+      - { series: 'walpost_events_total{env="prod", instance="a", connector="view", topic="t"}', values: "9x70" }
+      - { series: 'walpost_events_total{env="staging", instance="a", connector="view", topic="t"}', values: "0+9x70" }
+    promql_expr_test:
+      - expr: count by (alertname, env) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="WalpostNobodyActive", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostNeedsAttention", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostSlow", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostLagUnknown", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostDeadLetters", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostDeadLettersLost", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostEventsMissing", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostEventsMayBeMissing", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostTopicsMayDiffer", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostVerificationFails", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostNotVerified", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostMarkingStalled", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostRowsUnsent", env="prod"}', value: 1 }
+          - { labels: '{alertname="WalpostSinkStands", env="prod"}', value: 1 }

@@ -61,7 +61,7 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
-# The rules of monitoring/alerts.yaml.
+# The rules of monitoring/alerts.yaml. With serviceMonitor, they also alert while this release has no pod.
 prometheusRule:
   enabled: false
   labels: {}

@@ -37,6 +37,12 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- $.Files.Get "files/alerts.yaml" | nindent 2 }}
+  {{- $rules := $.Files.Get "files/alerts.yaml" }}
+  {{- if $.Values.serviceMonitor.enabled }}
+  {{- /* A release without a pod has no target that could be down, so only a rule with its name can miss it. */}}
+  {{- $own := printf "absent(walpost_build_info{namespace=%q, service=%q})" $.Release.Namespace (include "walpost.fullname" $) }}
+  {{- $rules = replace "absent(walpost_build_info)" $own $rules }}
+  {{- end }}
+  {{- $rules | nindent 2 }}
 {{- end }}
 {{- end }}

@@ -52,21 +52,25 @@ fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
         .collect();
         json!({"expr": panel["targets"][0]["expr"], "eval_time": time, "exp_samples": samples})
     };
-    let series = |connector: &str, state: &str, values: &str| {
-        let series = format!(r#"walpost_state{{connector="{connector}",state="{state}"}}"#);
+    let series = |env: &str, pod: &str, state: &str, values: &str| {
+        let process = format!(r#"env="{env}",instance="{pod}",pod="{pod}""#);
+        let series = format!(r#"walpost_state{{{process},connector="shop",state="{state}"}}"#);
         json!({"series": series, "values": values})
     };
     let rows = [
-        (r#"{connector="ended"}"#, 1),
-        (r#"{connector="running"}"#, 0),
+        (r#"{connector="shop",env="prod"}"#, 1),
+        (r#"{connector="shop",env="staging"}"#, 0),
     ];
     let tests = json!({"tests": [{
         "interval": "1m",
         "input_series": [
-            series("running", "streaming", "1x60"),
-            series("running", "stopped", "0x60"),
-            series("ended", "streaming", "1x10 stale"),
-            series("ended", "stopped", "0x10 stale"),
+            series("staging", "active", "streaming", "1x60"),
+            series("staging", "active", "stopped", "0x60"),
+            series("staging", "standby", "streaming", "0x60"),
+            series("staging", "standby", "stopped", "0x60"),
+            series("prod", "ended", "streaming", "1x10 stale"),
+            series("prod", "ended", "stopped", "0x10 stale"),
+            {"series": r#"walpost:connector_target_down{connector="shop",env="prod"}"#, "values": "_x11 1x200"},
         ],
         "promql_expr_test": [
             case("Inactive", "10m", &[("{}", 0)]),
@@ -76,6 +80,7 @@ fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
             case("Connectors, worst first", "60m", &rows),
             case("Inactive", "70m", &[("{}", 2)]),
             case("Active", "70m", &[("{}", 0)]),
+            case("Connectors, worst first", "200m", &rows[..1]),
         ],
     }]});
     let file = crate::support::cleanup::folder("dashboard").join("test.yaml");
@@ -322,10 +327,13 @@ fn every_query_of_board_and_rules_finds_what_it_asks_for() {
 
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/alerts.md");
     let page = fs::read_to_string(page).unwrap();
-    let rules = prometheus.rules();
+    let mut rules = prometheus.rules();
+    for rule in &rules {
+        assert_eq!(rule["health"], "ok", "{rule}");
+    }
+    rules.retain(|rule| rule["type"] == "alerting");
     for rule in &rules {
         let name = rule["name"].as_str().unwrap();
-        assert_eq!(rule["health"], "ok", "{rule}");
         let base = match env!("CARGO_PKG_REPOSITORY") {
             "" => String::new(),
             repository => format!("{repository}/blob/main/"),

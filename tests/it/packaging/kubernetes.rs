@@ -191,6 +191,9 @@ fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
     assert_eq!(pod["containers"][0]["image"], image, "appVersion");
     let all = rendered(&tools, &awkward);
     with_files(&all, "validate").expect(0);
+    let rules = the(&all, "PrometheusRule")["spec"].to_string();
+    let own = r#"absent(walpost_build_info{namespace=\"default\", service=\"outbox\"})"#;
+    assert!(rules.contains(own), "{rules}");
     let files = texts(&the(&all, "ConfigMap")["data"]);
     let file = |name: &str| -> Value { serde_json::from_str(&files[name]).unwrap() };
     assert_eq!(
