@@ -104,7 +104,7 @@ impl IncrementalSnapshots {
             }
             self.ignore_kept_differences(&mut result, table, captured);
             for cause in self.queue.known.apply_result(&result, false, &checksums) {
-                log_finding(&table.label, &Finding::of_table(cause));
+                log_finding(&table.label, &Finding::of_table(cause), &self.connector);
             }
         }
         for oid in ended {

@@ -62,7 +62,7 @@ fn the_code_of_a_retried_error_decides_whatever_its_text_is() {
 fn a_failed_connector_needs_a_restart_and_a_gap_needs_a_recovery() {
     for (class, start) in [
         (Class::Config, "Grant the permission"),
-        (Class::Retriable, "Retries are exhausted: grant"),
+        (Class::Retriable, "Grant"),
         (Class::Gap, "Events may be missing"),
         (Class::Poison, "A poison event"),
     ] {
