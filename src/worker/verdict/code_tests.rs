@@ -62,9 +62,9 @@ fn the_code_of_a_retried_error_decides_whatever_its_text_is() {
 fn a_failed_connector_needs_a_restart_and_a_gap_needs_a_recovery() {
     for (class, start) in [
         (Class::Config, "Grant the permission"),
-        (Class::Retriable, "Grant"),
-        (Class::Gap, "Events may be missing"),
-        (Class::Poison, "A poison event"),
+        (Class::Retriable, "Grant the permission"),
+        (Class::Gap, "Recover the events"),
+        (Class::Poison, "Fix what rejects the poison event"),
     ] {
         let status = status_after(Direction::Source, |telemetry| {
             telemetry.failed(LogCode::KafkaAclMissing, class, "denied".to_owned());

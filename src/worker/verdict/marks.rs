@@ -38,7 +38,7 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
         .into_iter()
         .partition(|table| needs_only_snapshot(table));
     let mut notes = Vec::new();
-    if let Some(note) = note(&rekeyed, AFTER_OLD_KEYS) {
+    if let Some(note) = note(&rekeyed, "") {
         let expressions: Vec<_> = rekeyed
             .iter()
             .map(|table| table_expression(&table.table))
@@ -49,7 +49,7 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
                 .iter()
                 .flat_map(|table| ["--table", table.as_str()]),
         );
-        notes.push(note.step(Step::walpost(
+        notes.push(note.with_caveat(AFTER_OLD_KEYS).step(Step::walpost(
             "Once all consumers have caught up, take the snapshot",
             &words,
         )));
@@ -85,10 +85,15 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
     notes
 }
 
-/// Whether a migration has only outdated some values, and the snapshot that replaces them is due or running. A
+/// Whether an automatic snapshot or repair is due or running, and ends all causes of the table's mark. A
 /// snapshot that fails or waits is a problem of its own.
 fn is_corrected_automatically(table: &MarkedTable) -> bool {
-    table.awaits_snapshot && table.no_repair.is_none() && !table.may_lack_records()
+    table.awaits_snapshot
+        && table.no_repair.is_none()
+        && table
+            .causes
+            .iter()
+            .all(|cause| cause.kind() == MarkKind::StaleValues)
 }
 
 /// Returns the note on the tables whose topics the connector corrects by itself. They are no problem.
@@ -97,7 +102,7 @@ pub(super) fn automatic_note(marked: &[MarkedTable]) -> Option<Problem> {
         .iter()
         .filter(|table| is_corrected_automatically(table))
         .collect();
-    let remedy = "Do nothing. Consumers have the old values until the snapshot completes.";
+    let remedy = "Do nothing, because walpost corrects this by itself. Until then, consumers may have outdated rows.";
     Some(note(&tables, remedy)?.at(Severity::Well))
 }
 
@@ -157,8 +162,11 @@ fn repair_step(marked: &[&MarkedTable]) -> Step {
     if marked.len() <= NAMED_TABLES {
         words.extend(expressions.iter().flat_map(|it| ["--table", it.as_str()]));
     }
-    let instruction = if marked.iter().any(|it| it.awaits_snapshot) {
-        "Wait for the automatic snapshots. If this stays, hide any new column that is secret, run the repair, and follow its output"
+    let instruction = if marked
+        .iter()
+        .any(|table| table.awaits_snapshot || table.awaits_comparison)
+    {
+        "Wait for the automatic snapshot or comparison. If this stays, hide any new column that is secret, run the repair, and follow its output"
     } else {
         "Hide any new column that is secret. Then run the repair, and follow its output"
     };

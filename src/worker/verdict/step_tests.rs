@@ -115,7 +115,7 @@ fn a_table_whose_snapshot_follows_by_itself_needs_no_operator() {
     for (causes, is_problem) in [
         (json!(["column_added", "column_renamed"]), false),
         (json!(["column_added", "truncated"]), true),
-        (json!(["rows_differ"]), true),
+        (json!(["rows_differ"]), false),
     ] {
         let mut status = json!(working(Direction::Source));
         status["marked_tables"] =

@@ -58,11 +58,7 @@ fn a_poison_event_stops_the_sink_behind_those_before_it() {
     let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, STRICT)]);
     let topic = scene.topic("loan");
     walpost.expect_exit(
-        4,
-        &[
-            "B1",
-            &topic,
-            "partition 0, offset 4",
+        4, &[ "B1", "of type", "LoanChanged", &topic, "partition 0, offset 4",
             "known",
             "23514",
             "Fix the constraint, statement or setting that rejects the event, then restart the connector. \

@@ -285,6 +285,16 @@ fn a_burst_gets_one_snapshot_unless_that_could_do_harm() {
     site.scene
         .sql("alter table orders add a int not null default 1");
     assert_eq!(marks(&mut site).len(), reported.len() + 1);
+    // The table that gets its snapshot is a note, and no problem has its name.
+    let verdict = site.walpost.get("/status").json()["verdict"]["connectors"][0].clone();
+    assert!(
+        verdict["notes"].to_string().contains("public.orders"),
+        "{verdict}"
+    );
+    assert!(
+        !verdict["problems"].to_string().contains("public.orders"),
+        "{verdict}"
+    );
     site.scene.sql("alter table orders rename a to b");
     site.walpost.wait_log("incremental snapshot completed");
     assert_eq!(
