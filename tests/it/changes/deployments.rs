@@ -133,9 +133,10 @@ fn the_offset_of_a_thousand_marked_tables_is_below_200_kb() {
         "alter table application_table_# add added_# int not null default 1",
     );
     let mut walpost = walpost.again();
-    let status = table_oracle::settle(&scene, &mut walpost).unwrap();
-    let marks = &status["connectors"][0]["marked_tables"];
-    assert_eq!(marks.as_array().map(Vec::len), Some(1_000));
+    // The comparisons that follow would clear the marks of these empty tables.
+    verification::wait_for(&mut walpost, |status| {
+        status["marked_tables"].as_array().map(Vec::len) == Some(1_000)
+    });
     walpost.stop();
     let marked = largest_offset(&scene);
     assert!(marked > unmarked + 1_000, "the marks are not stored");

@@ -50,6 +50,7 @@ fn plain(scene: &Scene, case: &str) -> Connector {
         .set("slot.name", &name)
         .set("topic.prefix", &name)
         .set("migration.strategy", "report")
+        .set("migration.snapshot.max.rows", "0")
         .set("publication.autocreate.mode", "disabled")
 }
 

@@ -1,4 +1,5 @@
-//! By default, a snapshot corrects stale values and fills a renamed topic. Removed rows stay the operator's decision.
+//! By default, a snapshot corrects stale values and fills a renamed topic, and a comparison settles what the catalog
+//! does not show. Removed rows stay the operator's decision.
 
 use super::Site;
 use super::marks::{marks, wait_snapshots};
@@ -6,10 +7,21 @@ use crate::changes::incremental::assert_fold_is_table;
 use crate::changes::{summary, tail};
 use crate::support::{Connector, wait};
 
-fn by_default(connector: Connector) -> Connector {
+pub(super) fn by_default(connector: Connector) -> Connector {
     connector
         .without("migration.strategy")
+        .without("migration.snapshot.max.rows")
         .set("topic.creation.default.partitions", "1")
+}
+
+/// Returns the marks that are left after all automatic snapshots and comparisons.
+#[track_caller]
+pub(super) fn wait_compared(site: &mut Site) -> Vec<String> {
+    marks(site);
+    wait::until("no comparison is pending", 2 * wait::SOON, || {
+        site.walpost.get("/status").json()["connectors"][0]["pending_comparisons"].is_null()
+    });
+    marks(site)
 }
 
 #[track_caller]
@@ -21,7 +33,7 @@ fn wait_marks(site: &mut Site, expected: &[&str]) {
 }
 
 #[test]
-fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
+fn a_rewrite_gets_a_snapshot_or_a_comparison_and_only_removed_rows_need_an_operator() {
     let create = "insert into orders values (1, 'a');
         create table emptied (id int primary key, note text); insert into emptied values (1, 'a');
         create table harmless (id int primary key, note text); insert into harmless values (1, 'a');
@@ -33,6 +45,16 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
         create table parts (id int primary key, note text) partition by list (id);
         create table part_1 partition of parts for values in (1); create table part_2 partition of parts default;
         insert into parts values (1, 'a'), (2, 'b');
+        create table filled (id int primary key); insert into filled values (1);
+        create table computed (id int primary key); insert into computed values (1);
+        create table loaded (id int primary key); insert into loaded values (1);
+        create table widened (id int primary key); insert into widened values (1);
+        create table tenants (id int); insert into tenants values (1);
+        alter table tenants add tenant int not null default 1; alter table tenants alter tenant drop default;
+        alter table tenants add primary key (tenant, id);
+        create table cut (id int primary key) partition by list (id);
+        create table cut_1 partition of cut for values in (1); create table cut_2 partition of cut default;
+        insert into cut values (1), (2);
         create publication everything for all tables with (publish_via_partition_root)";
     let mut site = Site::new("rewrites", create, |connector| {
         by_default(connector)
@@ -56,20 +78,34 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
             "alter table {table} alter note type text using upper(note)"
         ));
     }
-    site.scene.sql("vacuum full harmless, orders");
+    site.scene.sql(
+        "alter table filled add token text default md5(random()::text); alter table filled alter token drop default;
+         alter table computed add twice int; alter table computed alter twice type int using id * 2;
+         alter table loaded set unlogged; insert into loaded values (2); alter table loaded set logged;
+         alter table widened alter id type bigint; truncate cut_1",
+    );
+    site.scene.sql("vacuum full harmless, orders, tenants");
     site.walpost = site.walpost.again().allowing_any_warning();
     site.walpost.wait_streaming();
-    wait_marks(
-        &mut site,
-        &[
+    assert_eq!(
+        wait_compared(&mut site),
+        [
+            "cut orphans_found",
             "emptied truncated",
             "parts partition_removed",
-            "rekeyed column_retyped,key_changed",
+            "rekeyed column_retyped,orphans_found,key_changed",
         ],
     );
-    assert_fold_is_table(&mut site.scene, "orders");
+    for table in ["computed", "filled", "loaded", "orders"] {
+        assert_fold_is_table(&mut site.scene, table);
+    }
     for (table, expected) in [
+        ("cut", "r1 r2"),
         ("emptied", "r1 c2 r2"),
+        ("filled", "r1 r1"),
+        ("loaded", "r1 r2"),
+        ("tenants", "r1"),
+        ("widened", "r1"),
         ("harmless", "r1"),
         ("hiding", "r1 r1"),
         ("paired", "r1 r1"),
@@ -86,7 +122,7 @@ fn a_rewrite_gets_a_snapshot_which_ends_no_warning_of_removed_rows() {
     assert_eq!(paired[1].json()["after"]["pair"], "KDEsKQ==");
 
     site.result(&["--repair", "--delete-old-keys"], "repaired");
-    for table in ["emptied", "parts", "rekeyed"] {
+    for table in ["cut", "emptied", "parts", "rekeyed"] {
         assert_fold_is_table(&mut site.scene, table);
     }
     assert!(marks(&mut site).is_empty());

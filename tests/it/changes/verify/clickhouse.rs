@@ -73,6 +73,7 @@ fn the_recipe_follows_a_first_load_a_migration_and_a_repair() {
     let mut site = Site::new("clickhouse", rows, |connector| {
         connector
             .set("migration.strategy", "snapshot")
+            .without("migration.snapshot.max.rows")
             .set("value.converter.replace.null.with.default", "false")
     });
     let mut clickhouse = ClickHouse::start();

@@ -5,6 +5,7 @@ mod clickhouse;
 mod concurrent;
 mod coverage;
 mod deletes;
+mod doubts;
 mod formats;
 mod harmless;
 mod limits;
@@ -102,10 +103,11 @@ impl Site {
     }
 }
 
-/// It takes no automatic snapshot after a migration, so that the commands find the stale values.
+/// It neither takes an automatic snapshot nor compares a table with rows, so that the commands find the differences.
 fn every_table(scene: &Scene) -> Connector {
     (connector(scene).without("table.include.list"))
         .set("migration.strategy", "report")
+        .set("migration.snapshot.max.rows", "0")
         .set("topic.creation.default.partitions", "3")
         .set("topic.creation.default.replication.factor", "1")
 }

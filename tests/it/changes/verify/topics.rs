@@ -73,7 +73,11 @@ fn keys_stay_in_their_partitions_when_their_topic_grows() {
         assert!(note["next_step"].as_str().unwrap().contains(&confirmation));
         site.walpost.stop();
         // By default, the new topic gets its snapshot.
-        site.connector = site.connector.clone().without("migration.strategy");
+        site.connector = site
+            .connector
+            .clone()
+            .without("migration.strategy")
+            .without("migration.snapshot.max.rows");
         for step in Step::listed_in(&note) {
             let (property, value) = step.text.split_once('=').unwrap();
             site.connector = site.connector.clone().set(property, value);
@@ -140,6 +144,7 @@ fn another_partitioner_needs_a_new_topic_or_a_confirmation() {
 fn a_recreated_topic_gets_a_snapshot_over_all_its_partitions() {
     let mut site = site("recreated", |file| {
         file.set("migration.strategy", "snapshot")
+            .without("migration.snapshot.max.rows")
     });
     let topic = site.topic("item");
     // The table is idle, so no record shows the new topic.

@@ -67,6 +67,7 @@ fn with_change_events(mut shop: Outbox, servers: [&Postgres; 2]) -> Outbox {
         .without("publication.autocreate.mode")
         .set("database.user", "walpost")
         .set("migration.strategy", "report")
+        .set("migration.snapshot.max.rows", "0")
         .set("snapshot.mode", "when_needed");
     with_hosts(shop, servers)
 }
