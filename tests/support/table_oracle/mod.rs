@@ -51,15 +51,36 @@ impl TableOracle {
         self.fold.records_read
     }
 
-    /// Waits for the automatic snapshots, runs no command, and describes one difference of each table that has any.
+    /// Waits for the automatic snapshots and comparisons, and runs no command. Describes one difference, or else the
+    /// false alarm, of each table that has any.
     pub(crate) fn differences(
         &mut self,
         scene: &mut Scene,
         walpost: &mut Walpost,
         tables: &[String],
     ) -> Result<BTreeMap<String, String>, String> {
-        settle(scene, walpost)?;
-        Ok(self.fold.differences(scene, tables))
+        let began = Instant::now();
+        let mut status = settle(scene, walpost)?;
+        while !is_settled(&status) || !status["connectors"][0]["pending_comparisons"].is_null() {
+            if began.elapsed() > 2 * wait::SOON {
+                return Err(format!("a comparison does not end: {status}"));
+            }
+            wait::pause(began);
+            status = walpost.get("/status").json();
+        }
+        let mut differences = self.fold.differences(scene, tables);
+        for mark in list(&status["connectors"][0]["marked_tables"]) {
+            let label = mark["table"].as_str().unwrap();
+            if let Some(table) = tables
+                .iter()
+                .find(|table| label == format!("public.{table}"))
+            {
+                differences
+                    .entry(table.clone())
+                    .or_insert(format!("the status has {mark}"));
+            }
+        }
+        Ok(differences)
     }
 
     /// Judges these `tables` of the schema `public`, and returns how many of them the commands have repaired.

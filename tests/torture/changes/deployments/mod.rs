@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use statements::{HIDING, ITEMS, Migration, NEW_COLUMNS, PARTITIONED, RETURNING};
+use statements::{HIDING, ITEMS, LOADED, Migration, NARROW, NEW_COLUMNS, PARTITIONED, RETURNING};
 
 use super::load::{self, Statement, Transaction};
 use super::mixed;
@@ -22,7 +22,10 @@ use crate::support::table_oracle::{self, HIDDEN_COLUMN, TableOracle};
 use crate::support::{Connector, Worker, cleanup, wait};
 
 /// Where each round begins in the shuffled migrations. Each half of the act has all, and no table has one twice.
-const FIRST_MIGRATIONS: [usize; 4] = [0, 10, 5, 15];
+const FIRST_MIGRATIONS: [usize; 4] = [0, 11, 5, 16];
+
+/// A process that follows a killed one may have waited for the slot, and then compares all tables.
+const NO_TAKEOVER_DELAY: (&str, &str) = ("WALPOST_TAKEOVER_DELAY_MS", "0");
 
 /// One round. Every second one has a backlog.
 #[derive(Debug, Default)]
@@ -60,18 +63,25 @@ impl Deployment {
             .into_iter()
             .zip(&self.migrations)
             .filter(|(_, migration)| !migration.needs_decision())
-            .map(|(table, _)| table.to_owned())
+            .map(|(table, _)| table)
+            .chain([LOADED])
+            .chain((self.index > 0).then_some(NARROW))
+            .map(str::to_owned)
             .collect()
     }
 
     /// Half of the migrations have no change before them, and half none after them, for the stream to describe.
     fn transactions(&self, rng: &mut fastrand::Rng, publication: &str) -> Vec<Transaction> {
-        let mut migrations = vec![(PARTITIONED, statements::remove_partition(rng, self.index))];
+        let mut migrations = vec![
+            (PARTITIONED, statements::remove_partition(rng, self.index)),
+            (LOADED, statements::load_unlogged(self.index)),
+        ];
         for (table, migration) in ITEMS.into_iter().zip(&self.migrations) {
             migrations.push((table, migration.sql(table, publication)));
         }
         rng.shuffle(&mut migrations);
         let mut all = vec![statements::change_rows(rng, RETURNING)];
+        all.extend(statements::migrate_narrow(self.index));
         for (table, migration) in migrations {
             if rng.bool() {
                 all.push(statements::change_rows(rng, table));
@@ -92,7 +102,9 @@ impl Deployment {
 }
 
 fn all_tables() -> impl Iterator<Item = &'static str> {
-    ITEMS.into_iter().chain([PARTITIONED, RETURNING])
+    ITEMS
+        .into_iter()
+        .chain([PARTITIONED, RETURNING, NARROW, LOADED])
 }
 
 fn selecting(connector: &Connector, tables: &[String]) -> Connector {
@@ -140,7 +152,12 @@ impl Deployments {
             )
             .set("column.rule.mismatch.accept.list", &accepted.join(","));
         let tables = Vec::from_iter(all_tables().map(str::to_owned));
-        stage.start(1, &worker, &selecting(&connector, &tables), &[]);
+        stage.start(
+            1,
+            &worker,
+            &selecting(&connector, &tables),
+            &[NO_TAKEOVER_DELAY],
+        );
         table_oracle::settle(&stage.scene, &mut stage.walposts[0]).unwrap();
         Self {
             oracle: TableOracle::new(&stage.scene),

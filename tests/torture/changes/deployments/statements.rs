@@ -3,13 +3,20 @@
 use crate::support::table_oracle::HIDDEN_COLUMN;
 
 /// Each has one migration in each round, so that no mark covers for a missing one.
-pub(super) const ITEMS: [&str; 10] = [
+pub(super) const ITEMS: [&str; 11] = [
     "item_0", "item_1", "item_2", "item_3", "item_4", "item_5", "item_6", "item_7", "item_8",
-    "item_9",
+    "item_9", "item_10",
 ];
 
-/// Loses a partition in each round.
+/// Loses a partition, or the rows of one, in each round.
 pub(super) const PARTITIONED: &str = "events";
+
+/// Gets rows while one of its partitions is unlogged. Postgres rejects that for a table that a publication names.
+pub(super) const LOADED: &str = "imports";
+
+/// Gets another key in the first round, and a rewrite in each later one. It has no TOAST table, which would show
+/// that the rewrite has changed no value.
+pub(super) const NARROW: &str = "counters";
 
 /// Is missing from `table.include.list` in every second round.
 pub(super) const RETURNING: &str = "returning_items";
@@ -18,8 +25,9 @@ pub(super) const RETURNING: &str = "returning_items";
 pub(super) const HIDING: &str = ITEMS[0];
 
 /// The names that migrations give to columns, and those that a recreated table gets back.
-pub(super) const NEW_COLUMNS: [&str; 9] = [
+pub(super) const NEW_COLUMNS: [&str; 11] = [
     "rank", "token", "remark", "spare", "customer", "optional", "note", "tenant", "region",
+    "nonce", "total",
 ];
 
 /// Too large for its row, and incompressible, so Postgres omits it from an update that leaves it unchanged.
@@ -33,7 +41,8 @@ const CREATE: &str = "
         n serial, tenant int default 1, id serial, region text default 'north', version int,
         title varchar(20) default 'title', note text default 'note', amount int default 5,
         spare int default 6, state @_state default 'open', price int default 8,
-        label text default 'label', body text, primary key (tenant, id, region))";
+        label text default 'label', body text, shard int default 1,
+        primary key (tenant, id, region, shard))";
 
 const CREATE_PARTITIONED: &str = "
     create table @ (
@@ -49,6 +58,8 @@ const CREATE_PARTITIONED: &str = "
 pub(super) enum Migration {
     AddDefault,
     AddVolatileDefault,
+    DropVolatileDefault,
+    FillNewColumn,
     RenameColumn,
     RetypeColumn,
     ReplaceColumn,
@@ -70,9 +81,11 @@ pub(super) enum Migration {
 }
 
 impl Migration {
-    pub(super) const ALL: [Self; 20] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::AddDefault,
         Self::AddVolatileDefault,
+        Self::DropVolatileDefault,
+        Self::FillNewColumn,
         Self::RenameColumn,
         Self::RetypeColumn,
         Self::ReplaceColumn,
@@ -103,7 +116,6 @@ impl Migration {
                 | Self::ReplaceKey
                 | Self::RenameKey
                 | Self::KeyToText
-                | Self::KeyToBigint
         )
     }
 
@@ -113,6 +125,12 @@ impl Migration {
                 "alter table @ add rank int default 7; alter table @ alter rank drop default"
             }
             Self::AddVolatileDefault => "alter table @ add token uuid default gen_random_uuid()",
+            Self::DropVolatileDefault => {
+                "alter table @ add nonce text default md5(random()::text); alter table @ alter nonce drop default"
+            }
+            Self::FillNewColumn => {
+                "alter table @ add total int; alter table @ alter total type int using n * 2"
+            }
             Self::RenameColumn => "alter table @ rename note to remark",
             Self::RetypeColumn => "alter table @ alter amount type text",
             Self::ReplaceColumn => "alter table @ drop spare, add spare int",
@@ -127,10 +145,10 @@ impl Migration {
                  delete from @ where n % 3 = 0; update @ set version = version + 1;
                  alter publication {publication} add table @"
             ),
-            Self::ReplaceKey => "alter table @ drop region, add primary key (n, id)",
+            Self::ReplaceKey => "alter table @ drop region, add primary key (n, id, shard)",
             Self::RenameKey => "alter table @ rename tenant to customer",
             Self::KeyToText => "alter table @ alter id type text",
-            Self::KeyToBigint => "alter table @ alter id type bigint using id::bigint",
+            Self::KeyToBigint => "alter table @ alter shard type bigint",
             Self::AddIndex => "create index on @ (version)",
             Self::AlterHarmlessly => "alter table @ add optional int, alter title type varchar(40)",
             Self::VacuumFull => "vacuum full @",
@@ -147,8 +165,14 @@ impl Migration {
 pub(super) fn schema(publication: &str) -> String {
     let mut statements = vec![
         CREATE_PARTITIONED.replace('@', PARTITIONED),
+        CREATE_PARTITIONED.replace('@', LOADED),
         format!(
-            "create publication {publication} for table {PARTITIONED} with (publish_via_partition_root)"
+            "create table {NARROW} (n int primary key, version int);
+             insert into {NARROW} select generate_series(1, 20), 0"
+        ),
+        format!(
+            "create publication {publication} for table {PARTITIONED}, {LOADED}, {NARROW}
+             with (publish_via_partition_root)"
         ),
     ];
     for table in ITEMS.into_iter().chain([RETURNING]) {
@@ -186,9 +210,35 @@ pub(super) fn change_rows(rng: &mut fastrand::Rng, table: &str) -> String {
 
 /// `number` is below 4, because writers insert into that partition.
 pub(super) fn remove_partition(rng: &mut fastrand::Rng, number: usize) -> String {
-    if rng.bool() {
+    if number % 2 == 1 {
+        format!("truncate {PARTITIONED}_{number}")
+    } else if rng.bool() {
         format!("drop table {PARTITIONED}_{number}")
     } else {
         format!("alter table {PARTITIONED} detach partition {PARTITIONED}_{number}")
     }
+}
+
+/// `number` is below 4, as for [`remove_partition`].
+pub(super) fn load_unlogged(number: usize) -> String {
+    format!(
+        "alter table {LOADED}_{number} set unlogged;
+         insert into {LOADED} (part, version) select {number}, 0 from generate_series(1, 5);
+         alter table {LOADED}_{number} set logged"
+    )
+}
+
+/// The statements of the round with this `number`, each a transaction.
+pub(super) fn migrate_narrow(number: usize) -> [String; 2] {
+    let migration = if number == 0 {
+        "alter table @ add tenant int not null default 1; alter table @ alter tenant drop default;
+         alter table @ drop constraint @_pkey, add primary key (tenant, n)"
+    } else {
+        "vacuum full @"
+    };
+    [
+        migration,
+        "update @ set version = version + 1 where n % 7 = 0",
+    ]
+    .map(|sql| sql.replace('@', NARROW))
 }
