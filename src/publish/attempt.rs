@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tracing::info;
 
 use super::Recovered;
@@ -14,7 +16,7 @@ use super::startup::{Started, start};
 use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
-use crate::observability::{SlotRole, Telemetry, TransportStatus};
+use crate::observability::TransportStatus;
 use crate::postgres::is_missing_publication;
 use crate::producer::{Producer, producer_options};
 
@@ -35,13 +37,14 @@ pub(super) enum AttemptEnd {
 /// Runs to a clean stop, or to the first error.
 pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> AttemptEnd {
     let stop = context.control.stop.clone();
-    let paused = paused_before_active(context.control.clone(), context.telemetry.clone());
-    // Nothing is confirmed before the stream runs, so a shutdown or a pause may cancel startup at any point.
+    let has_begun_setup = AtomicBool::new(false);
+    let paused = paused_before_active(context.control.clone(), &has_begun_setup);
+    // Nothing is confirmed before the stream runs, so a shutdown may cancel startup at any point.
     // Creating a slot can wait hours for an open transaction, and a request can take minutes.
     let started = tokio::select! {
         biased;
         () = paused => return AttemptEnd::Paused,
-        started = start(context, learned) => started,
+        started = start(context, learned, &has_begun_setup) => started,
         () = stop.cancelled() => {
             info!("shutdown requested before streaming started");
             return AttemptEnd::Finished(None);
@@ -67,45 +70,14 @@ pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> Attempt
     }
 }
 
-/// Resolves if the connector is paused before it publishes rows or streams. A paused process that went on to take the
-/// slot or the setup lock, or to fence another producer, would keep every other process from delivering.
-async fn paused_before_active(mut control: Control, telemetry: Telemetry) {
-    while !control.is_paused() || telemetry.role() == SlotRole::Active {
+/// Resolves if the connector is paused before it is active. A paused process that went on to take the slot or the setup
+/// lock, or to fence another producer, would keep every other process from delivering.
+///
+/// A setup is not cancelled. The server would still finish the slot, and the next start would find an interrupted snapshot.
+async fn paused_before_active(mut control: Control, has_begun_setup: &AtomicBool) {
+    while !control.is_paused() || has_begun_setup.load(Ordering::Relaxed) {
         control.pause_changed().await;
     }
-}
-
-/// A conversion blocks the thread that sends status updates, so Postgres closes the connection during a long one. A
-/// frozen process looks the same, but only a conversion recurs at the same offset. Later attempts then allow for it.
-fn extend_sender_timeout(
-    context: &mut Context,
-    learned: &mut Learned,
-    failure: Failure,
-) -> Failure {
-    let silence = Duration::from_millis(context.longest_silence_ms.swap(0, Relaxed));
-    let was_allowed = context
-        .configured
-        .wal_sender_timeout
-        .is_some_and(|timeout| timeout.is_zero() || timeout > silence);
-    if silence.is_zero() || was_allowed || failure.class() != Class::Retriable {
-        return failure;
-    }
-    let cause = format!(
-        "converting an event, or a pause of the process, took {} ms, which exceeds slot.wal.sender.timeout.ms",
-        silence.as_millis()
-    );
-    if learned.silent_at.replace(learned.stored) != Some(learned.stored) {
-        return failure.detail(format!("Before that, {cause}."));
-    }
-    let timeout = silence.saturating_mul(3);
-    Arc::make_mut(&mut context.configured).wal_sender_timeout = Some(timeout);
-    Failure::retriable(cause)
-        .detail(format!(
-            "The connector uses {} ms until it is restarted, so a standby waits that long for the slot of a lost \
-             host. Set the property to keep that value.",
-            timeout.as_millis()
-        ))
-        .coded(LogCode::PostgresUnreachable)
 }
 
 /// Turns the failure into a restart if the batching transport has met an incompatible broker. That can

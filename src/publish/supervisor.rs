@@ -280,7 +280,7 @@ async fn run_attempts(
 
 async fn wait_for_resume(context: &Context) {
     info!("paused without the slot, which another process may take");
-    // The pause may have interrupted the setup.
+    // The pause may have interrupted a wait for another instance's setup.
     context.telemetry.trouble(Trouble::SetUp, None);
     context.telemetry.state(State::PausedWithoutSlot);
     // No process may be left to measure the retained WAL, and a failover can happen during the pause.

@@ -18,6 +18,7 @@ pub(super) mod wait;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::Instant;
 
@@ -56,9 +57,12 @@ pub(super) enum Started<'c> {
 }
 
 /// Waits, claims the slot, gathers the facts, plans, acts, starts the periodic tasks, and streams.
+///
+/// Sets `has_begun_setup` before it creates a slot or publishes rows, from when on it is the active instance.
 pub(super) async fn start<'c>(
     context: &'c mut Context,
     learned: &'c mut Learned,
+    has_begun_setup: &AtomicBool,
 ) -> Result<Started<'c>, Failure> {
     let mut opened = Box::pin(wait::for_tables(context, learned)).await?;
     let mut claim = Claim::new(context);
@@ -88,11 +92,14 @@ pub(super) async fn start<'c>(
             .routing
             .values
             .include_unknown = Some(false);
-        return Box::pin(start(context, learned)).await;
+        return Box::pin(start(context, learned, has_begun_setup)).await;
     }
     let mut ready = Prepared::new(context, learned, opened, claim, facts, &plan).await?;
     let configured = std::mem::replace(&mut context.connector, Arc::clone(&ready.connector));
 
+    if plan.slot.needs_setup_lock() || !plan.start.streams() {
+        has_begun_setup.store(true, Ordering::Relaxed);
+    }
     let began = Instant::now();
     let Some(next) = Box::pin(act::set_up(context, learned, &mut ready, plan)).await? else {
         return Ok(Started::Finished(None));
