@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use tracing::info;
 
@@ -75,9 +75,42 @@ pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> Attempt
 ///
 /// A setup is not cancelled. The server would still finish the slot, and the next start would find an interrupted snapshot.
 async fn paused_before_active(mut control: Control, has_begun_setup: &AtomicBool) {
-    while !control.is_paused() || has_begun_setup.load(Ordering::Relaxed) {
+    while !control.is_paused() || has_begun_setup.load(Relaxed) {
         control.pause_changed().await;
     }
+}
+
+/// A conversion blocks the thread that sends status updates, so Postgres closes the connection during a long one. A
+/// frozen process looks the same, but only a conversion recurs at the same offset. Later attempts then allow for it.
+fn extend_sender_timeout(
+    context: &mut Context,
+    learned: &mut Learned,
+    failure: Failure,
+) -> Failure {
+    let silence = Duration::from_millis(context.longest_silence_ms.swap(0, Relaxed));
+    let was_allowed = context
+        .configured
+        .wal_sender_timeout
+        .is_some_and(|timeout| timeout.is_zero() || timeout > silence);
+    if silence.is_zero() || was_allowed || failure.class() != Class::Retriable {
+        return failure;
+    }
+    let cause = format!(
+        "converting an event, or a pause of the process, took {} ms, which exceeds slot.wal.sender.timeout.ms",
+        silence.as_millis()
+    );
+    if learned.silent_at.replace(learned.stored) != Some(learned.stored) {
+        return failure.detail(format!("Before that, {cause}."));
+    }
+    let timeout = silence.saturating_mul(3);
+    Arc::make_mut(&mut context.configured).wal_sender_timeout = Some(timeout);
+    Failure::retriable(cause)
+        .detail(format!(
+            "The connector uses {} ms until it is restarted, so a standby waits that long for the slot of a lost \
+             host. Set the property to keep that value.",
+            timeout.as_millis()
+        ))
+        .coded(LogCode::PostgresUnreachable)
 }
 
 /// Turns the failure into a restart if the batching transport has met an incompatible broker. That can
