@@ -58,7 +58,7 @@ pub(in super::super) static OWN: Family = Family {
             "migration.snapshot.max.rows",
             Kind::Number(0, i64::MAX),
             "1000000",
-            "A table with more rows gets no automatic snapshot for its stale values, and is only reported.",
+            "A table with more rows gets no automatic snapshot for its stale values and no automatic comparison, and is only reported.",
         ),
         works(
             "migration.pruned.tables",

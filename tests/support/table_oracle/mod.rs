@@ -162,7 +162,6 @@ fn is_settled(status: &Value) -> bool {
     let has_ended = |it: &Value| it["state"] == "completed" || it["state"] == "stopped";
     let marks = list(&connector["marked_tables"]);
     has_queued_its_snapshots(connector)
-        && connector["pending_comparisons"].is_null()
         && matches!(
             status["verdict"]["level"].as_str(),
             Some("well" | "attention")
