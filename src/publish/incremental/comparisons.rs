@@ -137,7 +137,7 @@ impl IncrementalSnapshots {
         let may_deliver_late = !has_stopped
             && self.comparisons.has_stood_by.load(Ordering::Relaxed)
             && self.connector.delivery.exactly_once.is_none()
-            && strategy(&self.connector) != MigrationStrategy::Log;
+            && compares(&self.connector);
         if may_deliver_late {
             info!(
                 "the former process has not stopped cleanly, so the tables will be compared with their topics"
@@ -151,6 +151,10 @@ impl IncrementalSnapshots {
 
     /// Tells the next process, through an offset at `at`, that Kafka has acknowledged every record of this one.
     pub(in crate::publish) fn record_clean_stop(&mut self, at: Lsn) {
+        // The queue already counts the rest of that chunk as published.
+        if self.is_publishing() {
+            return;
+        }
         self.queue.known.doubts.has_stopped = true;
         self.queue.is_known_outdated = true;
         self.checkpoint(at, false);
@@ -215,7 +219,7 @@ impl IncrementalSnapshots {
     fn choose_tables(&mut self, captured: &CapturedTables) -> BTreeSet<u32> {
         let max_rows = max_rows(&self.connector);
         let mut row_counts: HashMap<u32, u64> = HashMap::new();
-        if strategy(&self.connector) != MigrationStrategy::Log {
+        if compares(&self.connector) {
             row_counts.extend(captured.partitioned.iter().map(|root| (root.oid, 0)));
             for table in &captured.tables {
                 if table.chunk_key.is_ok() && table.row_count() <= max_rows {
@@ -294,7 +298,7 @@ impl IncrementalSnapshots {
             Err(_) if oids.len() > 1 => comparisons.max_tables = oids.len() / 2,
             Err(failure) => {
                 let is_transient =
-                    failure.class() == Class::Retriable && !failure.is_about_access();
+                    failure.class() == Class::Retriable && !failure.is_about_rights();
                 let labels = self.queue.known.published.labels();
                 for oid in oids {
                     let will_retry = is_transient && self.comparisons.retry(oid);
@@ -338,6 +342,10 @@ async fn compare(worker: &Worker, connector: &SourceConnector, oids: BTreeSet<u3
         findings,
         work_time: began.elapsed().saturating_sub(waited),
     }
+}
+
+pub(super) fn compares(connector: &SourceConnector) -> bool {
+    strategy(connector) != MigrationStrategy::Log && max_rows(connector) > 0
 }
 
 fn max_rows(connector: &SourceConnector) -> u64 {

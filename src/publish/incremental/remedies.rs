@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::IncrementalSnapshots;
+use super::comparisons::compares;
 use super::findings::log_finding;
 use super::jobs::Job;
 use crate::config::{MigrationStrategy, SnapshotRequest, SourceConnector};
@@ -67,7 +68,7 @@ pub(super) struct Remedies {
     burst: Option<Burst>,
     /// For the OID of a table whose topic has stale values, why the table gets no automatic snapshot.
     obstacles: BTreeMap<u32, String>,
-    /// The OIDs of the tables whose topics have stale values or await a comparison, and that may get an automatic
+    /// The OIDs of the tables whose topics have stale values or are being repaired, and that may get an automatic
     /// snapshot.
     eligible: BTreeSet<u32>,
     /// The tables whose rows or records have no usable key.
@@ -182,14 +183,22 @@ impl IncrementalSnapshots {
         self.remedies.keyless.clear();
         let known = &self.queue.known;
         let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
+        // After a restart, only its snapshot is left of a repair.
+        let automatic = self
+            .queue
+            .work
+            .jobs
+            .iter()
+            .filter(|job| job.follows_migration);
+        let mut repaired: BTreeSet<u32> = automatic.map(|job| job.oid).collect();
+        repaired.extend(self.comparisons.repairs.tables.keys());
         for table in &captured.tables {
             let oid = table.origin.oid;
             if table.chunk_key.is_err() || known.lacks_record_key(oid) {
                 self.remedies.keyless.insert(oid);
             }
-            if !is_automatic
-                || !(known.has_mark(oid, MarkKind::StaleValues) || known.awaits_comparison(oid))
-            {
+            let is_repaired = repaired.contains(&oid) && known.awaits_comparison(oid);
+            if !is_automatic || !(known.has_mark(oid, MarkKind::StaleValues) || is_repaired) {
                 continue;
             }
             match self.obstacle(table) {
@@ -356,10 +365,14 @@ impl IncrementalSnapshots {
     pub(super) fn mark_status(&self) -> MarkStatus {
         let known = &self.queue.known;
         let mut marked_tables = Vec::new();
-        let mut pending_comparisons = None;
+        let compares = compares(&self.connector);
+        let pending_comparisons = if compares {
+            self.pending_comparisons()
+        } else {
+            0
+        };
         if strategy(&self.connector) != MigrationStrategy::Log {
             let queued = self.queue.work.jobs.whole_tables();
-            pending_comparisons = NonZeroU64::new(self.pending_comparisons());
             let mut marked = known.marked();
             // The offset has no mark for these, because an expired record would keep the next comparison from clearing it.
             let repaired = &self.comparisons.repairs.tables;
@@ -369,7 +382,7 @@ impl IncrementalSnapshots {
                 });
             }
             for (oid, mut table) in marked {
-                table.awaits_comparison = known.awaits_comparison(oid);
+                table.awaits_comparison = compares && known.awaits_comparison(oid);
                 if repaired.contains_key(&oid) {
                     table.awaits_snapshot = true;
                 } else if table.has(MarkKind::StaleValues) {
@@ -390,7 +403,7 @@ impl IncrementalSnapshots {
         marked_tables.sort_by(|one, other| one.table.cmp(&other.table));
         MarkStatus {
             marked_tables,
-            pending_comparisons,
+            pending_comparisons: NonZeroU64::new(pending_comparisons),
             last_comparison: known.last_comparison.clone(),
             unused_partitions: self.topics.unused_partitions(&self.connector),
         }

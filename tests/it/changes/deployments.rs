@@ -123,7 +123,11 @@ fn the_offset_of_a_thousand_marked_tables_is_below_200_kb() {
              title_# varchar(80), code_# varchar(8), amount_# numeric(10, 2), rank_# int,
              is_active_# boolean, token_# uuid, due_# date)",
     );
-    let mut walpost = start(&scene, &connector(&scene).set("snapshot.mode", "no_data"));
+    // A comparison would clear the marks of these empty tables.
+    let connector = connector(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("migration.snapshot.max.rows", "0");
+    let mut walpost = start(&scene, &connector);
     table_oracle::settle(&scene, &mut walpost).unwrap();
     walpost.stop();
     let unmarked = largest_offset(&scene);
@@ -133,10 +137,9 @@ fn the_offset_of_a_thousand_marked_tables_is_below_200_kb() {
         "alter table application_table_# add added_# int not null default 1",
     );
     let mut walpost = walpost.again();
-    // The comparisons that follow would clear the marks of these empty tables.
-    verification::wait_for(&mut walpost, |status| {
-        status["marked_tables"].as_array().map(Vec::len) == Some(1_000)
-    });
+    let status = table_oracle::settle(&scene, &mut walpost).unwrap();
+    let marks = &status["connectors"][0]["marked_tables"];
+    assert_eq!(marks.as_array().map(Vec::len), Some(1_000));
     walpost.stop();
     let marked = largest_offset(&scene);
     assert!(marked > unmarked + 1_000, "the marks are not stored");

@@ -114,7 +114,7 @@ fn migrate_early(scene: &mut Scene) {
     step(scene, 3, &sql);
 }
 
-/// `snapshot.mode` keeps the marks from being cleared, and `migration.strategy` shows each one's obstacle.
+/// `snapshot.mode` and the row limit keep the marks from being cleared, and `migration.strategy` shows each one's obstacle.
 fn deployment(scene: Scene) -> Outbox {
     let connector = changes::connector(&scene)
         .without("table.include.list")
@@ -122,6 +122,7 @@ fn deployment(scene: Scene) -> Outbox {
         .set("snapshot.mode", "no_data")
         .set("column.rule.mismatch.strategy", "warn")
         .set("migration.strategy", "snapshot")
+        .set("migration.snapshot.max.rows", "0")
         .set("key.converter.schemas.enable", "true")
         .set("transforms", "unwrap,hide")
         .set(

@@ -6,7 +6,8 @@ use crate::observability::MarkCause;
 use crate::offset::SnapshotMembers;
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::listing::{
-    Exposure, NoUsableKey, Origin, PartitionedTable, RecordShape, TableDefinition, TableStamps,
+    DataFile, Exposure, NoUsableKey, Origin, PartitionedTable, RecordShape, TableDefinition,
+    TableStamps,
 };
 
 const ALL_ROWS: MissingRows = MissingRows::Snapshot(UnsentRows::All);
@@ -291,4 +292,28 @@ fn a_topic_without_inserts_or_updates_is_no_mirror() {
         let flaw = KnownTables::default().mirror_flaw(&connector, &table(1));
         assert_eq!(flaw.is_none(), is_mirror, "{skipped}");
     }
+}
+
+#[test]
+fn a_new_file_or_mark_awaits_one_comparison_and_a_dismissal_is_remembered() {
+    let with_file = |number| {
+        let mut table = table(7);
+        let definition = Arc::get_mut(&mut table.definition).unwrap();
+        definition.stamps.files = [(7, DataFile { number, toast: 0 })].into();
+        listing(vec![table])
+    };
+    let mut known = KnownTables::default();
+    for (number, is_doubted) in [(8, false), (8, false), (9, true), (9, false)] {
+        apply(&mut known, &with_file(number), 1);
+        assert_eq!(known.awaits_comparison(7), is_doubted, "{number}");
+        assert!(!known.is_marked(7));
+        known.doubts.end(7);
+    }
+
+    known.raise(7, MarkCause::Truncated, 0);
+    assert!(known.awaits_comparison(7));
+    known.dismiss(|_| true);
+    apply(&mut known, &with_file(9), 1);
+    assert!(!known.awaits_comparison(7));
+    assert!(known.doubts.kept_rows.contains(&7) && known.doubts.kept_values.is_empty());
 }

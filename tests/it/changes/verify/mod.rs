@@ -103,7 +103,7 @@ impl Site {
     }
 }
 
-/// It neither takes an automatic snapshot nor compares a table with rows, so that the commands find the differences.
+/// It neither takes an automatic snapshot nor compares a table, so that the commands find the differences.
 fn every_table(scene: &Scene) -> Connector {
     (connector(scene).without("table.include.list"))
         .set("migration.strategy", "report")
