@@ -299,6 +299,7 @@ fn a_new_file_or_mark_awaits_one_comparison_and_a_dismissal_is_remembered() {
     let with_file = |number| {
         let mut table = table(7);
         let definition = Arc::get_mut(&mut table.definition).unwrap();
+        definition.last_number = 1;
         definition.stamps.files = [(7, DataFile { number, toast: 0 })].into();
         listing(vec![table])
     };
