@@ -14,7 +14,7 @@ const OTHER_NAMES: &str = "
     transaction.state.log.replication.factor
 
     cleanup.policy max.message.bytes message.timestamp.after.max.ms message.timestamp.before.max.ms
-    message.timestamp.type min.insync.replicas retention.ms segment.bytes
+    message.timestamp.type min.insync.replicas retention.bytes retention.ms segment.bytes
 
     database.server.name database.ssl.mode kafka.producer. oauth.ssl.truststore. spec.config ssl.client.auth
     allowed.paths allowlist.pattern param.allowed.paths param.allowlist.pattern request.ssl
