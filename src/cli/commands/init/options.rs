@@ -72,7 +72,7 @@ pub(crate) struct InitRequest {
     /// Database name.
     #[arg(long, value_name = "DATABASE", help_heading = "Database")]
     pub(super) dbname: Option<String>,
-    /// Variable with the password, now and at run time [default: PGPASSWORD]. Any other password is saved
+    /// Variable with the password, now and at run time [default: PGPASSWORD]. Any other is saved
     /// in a file that only you can read.
     #[arg(long, value_name = "VARIABLE", help_heading = "Database")]
     pub(super) password_env: Option<String>,
@@ -85,18 +85,17 @@ pub(crate) struct InitRequest {
     /// The outbox, as `schema.table`. Repeatable with --change-events.
     #[arg(long = "table", value_name = "TABLE", help_heading = "Tables")]
     pub(super) tables: Vec<String>,
-    /// Publish the changes of each --table and --schema, instead of an outbox.
+    /// Publish the changes of each --table and --schema, not an outbox.
     #[arg(long, requires = "selection", help_heading = "Tables")]
     #[arg(conflicts_with_all = ["sample", "RelayOptions"])]
     pub(super) change_events: bool,
-    /// With --change-events, all present and future tables in it. Repeatable.
+    /// For --change-events, its present and future tables. Repeatable.
     #[arg(long = "schema", value_name = "NAME", help_heading = "Tables")]
     pub(super) schemas: Vec<String>,
-    /// With --change-events, leave out this `schema.table` or `schema.table.column`, besides the columns whose names
-    /// suggest a credential. Repeatable.
+    /// Leave out a `schema.table` or `schema.table.column`. Repeatable.
     #[arg(long = "exclude", value_name = "NAME", help_heading = "Tables")]
     pub(super) excluded: Vec<String>,
-    /// Publish this `schema.table.column` although its name suggests a credential. Repeatable.
+    /// Publish a column whose name suggests a credential. Repeatable.
     #[arg(
         long = "publish-column",
         value_name = "COLUMN",
@@ -106,7 +105,7 @@ pub(crate) struct InitRequest {
     /// Create what is missing: outbox, publication and a least-privilege role.
     #[arg(long, help_heading = "Database objects")]
     pub(super) install: bool,
-    /// Role that owns a new outbox and its cleanup, and so may write to it [default: the database's owner].
+    /// Role that owns and may write a new outbox [default: the database's owner].
     #[arg(
         long,
         value_name = "ROLE",

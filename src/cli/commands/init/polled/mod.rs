@@ -85,13 +85,13 @@ pub(super) struct RelayOptions {
     /// Columns that order the unsent rows in the snapshot.
     #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
     order_by: Vec<String>,
-    /// The relay's partitioner; by default, the one that fits its records.
+    /// The relay's partitioner, detected by default.
     #[arg(long, value_name = "NAME", value_parser = KeyPartitioner::ALL.map(KeyPartitioner::name))]
     partitioner: Option<String>,
     /// Publish only rows that meet this SQL. Needs Postgres 15.
     #[arg(long = "where", value_name = "SQL", conflicts_with_all = ["sample", "print_sql"])]
     pub(super) filter: Option<String>,
-    /// Build a column of KIND text, json or base64. One named value, key, topic or headers becomes that
+    /// Build a text, json or base64 column. One named value, key, topic or headers becomes that
     /// part of the record. Repeatable.
     #[arg(long, value_name = "KIND.NAME=TEMPLATE", conflicts_with_all = ["sample", "print_sql"])]
     computed: Vec<String>,
