@@ -10,7 +10,7 @@
 set -e
 
 warn() { echo "WARNING: $* code=\"config_warning\"" >&2; }
-die() { echo "error: $*" >&2; exit 2; }
+die() { echo "error[config_invalid]: $*" >&2; exit 2; }
 
 # overwrite VARIABLE DEFAULT [TWIN]: the variable or its default replaces its CONNECT_* twin.
 overwrite() {

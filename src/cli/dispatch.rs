@@ -14,7 +14,7 @@ use super::report::{self, Report};
 use super::{Cli, Command, Dlq, LetterFormat, Offsets, ReferenceFormat, help, manual};
 use crate::admin;
 use crate::cli::commands;
-use crate::common::diagnostic::ConnectorFiles;
+use crate::common::diagnostic::{ConnectorFiles, Diagnostic};
 use crate::common::error::{Class, Failure};
 use crate::common::foreign;
 use crate::common::log::LogCode;
@@ -36,8 +36,10 @@ const FORCED_LOG_FLUSH: Duration = Duration::from_millis(100);
 
 /// Runs the command that the process's arguments name, and exits.
 pub fn main() -> ! {
-    let matches = help::grouped_command().get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let cli = help::grouped_command()
+        .try_get_matches()
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+        .unwrap_or_else(|error| exit_with_usage(&error));
     let logging = start_logging(&cli);
     let reports_json = report_format(&cli.command) == Some(LetterFormat::Json);
     let is_run = matches!(cli.command, Command::Run { .. });
@@ -57,6 +59,23 @@ pub fn main() -> ! {
     wait_for_closed_connections();
     flush_log(LOG_FLUSH);
     foreign::exit(code)
+}
+
+/// Prints the help or the version that was asked for, or else a mistake in the arguments, as any other error.
+fn exit_with_usage(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let Some(mistake) = text.strip_prefix("error: ") else {
+        error.exit()
+    };
+    let mut paragraphs = mistake
+        .split("\n\n")
+        .map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
+    let what = Diagnostic::new(paragraphs.next().unwrap_or_default());
+    print_error(
+        LogCode::ConfigInvalid,
+        &paragraphs.fold(what, Diagnostic::detail),
+    );
+    foreign::exit(Class::Config.exit_code())
 }
 
 /// `run` always logs, and the other commands if an option or the environment asks for it.

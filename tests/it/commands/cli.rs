@@ -45,7 +45,10 @@ fn help_teaches_commands_and_exit_codes() {
     run(&["--version"])
         .expect(0)
         .says(&[env!("CARGO_PKG_VERSION")]);
-    run(&["fly"]).expect(2);
+    run(&["prob"]).expect(2).says(&[
+        "error[config_invalid]: unrecognized subcommand 'prob'",
+        "'probe'",
+    ]);
 }
 
 #[test]

@@ -83,7 +83,10 @@ fn apicurio_registry_is_rejected_with_settings_that_select_avro() {
             let output = entrypoint(&variables, arguments).output().unwrap();
             assert_eq!(output.status.code(), Some(2), "{output:?}");
             message = String::from_utf8(output.stderr).unwrap();
-            assert!(message.starts_with("error: APICURIO_REGISTRY"), "{message}");
+            assert!(
+                message.starts_with("error[config_invalid]: APICURIO_REGISTRY"),
+                "{message}"
+            );
             assert!(!message.contains("planted-secret"), "{message}");
         }
 
