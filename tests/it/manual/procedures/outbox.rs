@@ -6,41 +6,88 @@ use serde_json::Value;
 
 use super::steps::Procedure;
 use crate::manual::samples::sample;
+use crate::support::command::run;
 use crate::support::outbox::Outbox;
 use crate::support::{Kafka, Postgres, Record, Scene, Tail, consumer, wait};
 
 const PAGE: &str = "docs/outbox.md";
 const ORDERS: &str = "create table orders (id text, status text)";
 
-/// Follows the recipe beside the running connector, with a copy of the file that `init` has written in `earlier`.
+/// Follows the recipe beside the running connector: with the file that `init` has written in `earlier`, and with
+/// that file routed as a Debezium file with another alias, and as a polled table's file.
 fn publish_history(earlier: &Procedure, shop: &mut Outbox) {
     let name = shop.scene.name.clone();
     // The running connector sends these to a topic of their own.
     shop.scene.sql(&format!(
-        "insert into outbox (aggregatetype, aggregateid, type, payload, created_at)
+        "alter table outbox add sent_at timestamptz default now();
+         insert into outbox (aggregatetype, aggregateid, type, payload, created_at)
          select '{name}.old', 'k', 'T', to_jsonb(days), now() - days * interval '1 day'
          from unnest('{{6, 4, 2}}'::int[]) days"
     ));
+    let of_init = fs::read_to_string(earlier.file("shop.json", shop)).unwrap();
+    let file = serde_json::from_str(&of_init).unwrap();
+    follow_recipe(earlier, shop, file, &format!("outbox.event.{name}"), ".old");
+
+    let renamed = of_init.replace(r#""transforms.outbox."#, r#""transforms.router."#);
+    let mut debezium: Value = serde_json::from_str(&renamed).unwrap();
+    let config = &mut debezium["config"];
+    config["connector.class"] = "io.debezium.connector.postgresql.PostgresConnector".into();
+    config["topic.prefix"] = name.clone().into();
+    for converter in ["key.converter", "value.converter"] {
+        config[converter] = "org.apache.kafka.connect.storage.StringConverter".into();
+    }
+    config["transforms"] = "router".into();
+    config["transforms.router.route.topic.replacement"] = "events.${routedByValue}".into();
+    follow_recipe(earlier, shop, debezium, &format!("events.{name}"), ".old");
+
+    let mut polled: Value = serde_json::from_str(&of_init).unwrap();
+    let topic = format!("{name}.orders");
+    let config = &mut polled["config"];
+    config["transforms.outbox.route.by.field"] = "".into();
+    config["transforms.outbox.route.topic.replacement"] = topic.clone().into();
+    config["snapshot.select.statement.overrides"] = "public.outbox".into();
+    config["snapshot.select.statement.overrides.public.outbox"] =
+        "SELECT * FROM public.outbox WHERE sent_at IS NULL".into();
+    config["mark.unsent.condition"] = "sent_at IS NULL".into();
+    config["mark.sent.statement"] =
+        "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)".into();
+    follow_recipe(earlier, shop, polled, &topic, "");
+}
+
+/// The topics of `file` begin with `topic`, and that of the old rows continues with `suffix`.
+fn follow_recipe(
+    earlier: &Procedure,
+    shop: &mut Outbox,
+    mut file: Value,
+    topic: &str,
+    suffix: &str,
+) {
     let mut page = Procedure::open(PAGE, "Fill a new consumer or topic").in_a_terminal();
     page.share_directory(earlier);
-    let original = fs::read(page.file("shop.json", shop)).unwrap();
-    let mut file: Value = serde_json::from_slice(&original).unwrap();
-    let edits: Value = serde_json::from_str(&sample(PAGE, "json").replace("shop", &name)).unwrap();
-    file["name"] = edits["name"].clone();
-    for (property, value) in edits["config"].as_object().unwrap() {
-        file["config"][property] = value.clone();
-    }
-    fs::write(page.file("history.json", shop), file.to_string()).unwrap();
+    page.replace("outbox.event.order", format!("{topic}…"));
+    let edits = sample(PAGE, "json").replace("shop", &shop.scene.name);
+    let mut edits: Value = serde_json::from_str(&edits).unwrap();
+    file["name"] = edits["name"].take();
+    let config = file["config"].as_object_mut().unwrap();
+    let transforms = format!("{},history", config["transforms"].as_str().unwrap());
+    config.append(edits["config"].as_object_mut().unwrap());
+    config["transforms"] = transforms.into();
+    config.retain(|property, _| !property.starts_with("mark.") && !property.starts_with("errors."));
+    let path = page.file("history.json", shop);
+    fs::write(&path, file.to_string()).unwrap();
     page.run(2, shop);
+    page.run(3, shop);
 
-    let topic = format!("history.{name}.old");
-    let records = consumer::read(&shop.scene.kafka.bootstrap(), &[&topic]);
+    let topic = format!("history.{topic}{suffix}");
+    let mut records = consumer::read(&shop.scene.kafka.bootstrap(), &[&topic]);
+    records.retain(|record| record.key_text() == "k");
     let days: Vec<_> = records.iter().map(Record::value_text).collect();
-    assert_eq!(days, ["4", "2"]);
+    assert_eq!(days, ["4", "2"], "{topic}");
     let slots = "select count(*) from pg_replication_slots";
     wait::until("only the live slot is left", wait::SOON, || {
         shop.scene.number(slots) == Some(1)
     });
+    run(&["offsets", "reset", path.to_str().unwrap()]).expect(0);
 }
 
 #[test]
