@@ -20,6 +20,8 @@ const VARIABLE_HINT: &str = "The address comes from WALPOST_URL, and --url overr
 pub(crate) struct Process {
     /// It may have a password.
     pub(super) url: String,
+    /// Where the connectors listen if their files belong to several processes.
+    pub(super) other_urls: Vec<String>,
     /// The connectors that the command is about; empty for all.
     pub(super) connectors: Vec<String>,
     /// What to check if no process responds at `url`, or if it lacks a connector.
@@ -34,6 +36,7 @@ impl Process {
     fn at(url: String) -> Self {
         Self {
             url,
+            other_urls: Vec::new(),
             connectors: Vec::new(),
             hint: None,
             files: None,
@@ -76,6 +79,22 @@ impl Process {
                 connector: file.clone(),
                 is_clustered: false,
             });
+        }
+        Ok(process)
+    }
+
+    /// As [`Process::of`], for files that may also run in separate processes.
+    fn of_any(files: &[String], options: &ListenerOptions) -> Result<Self, Failure> {
+        let mut process = Self::of(read(files, options)?, files, options)?;
+        for file in files.chunks(1) {
+            let mut address = read(file, options)?;
+            address.warnings.clear();
+            if let Ok(Self { url, .. }) = Self::of(address, file, options)
+                && url != process.url
+                && !process.other_urls.contains(&url)
+            {
+                process.other_urls.push(url);
+            }
         }
         Ok(process)
     }
@@ -160,7 +179,7 @@ pub(crate) fn for_status(
                 "beside connector files, give the URL with --url",
             ));
         }
-        files => return Process::of(read(files, options)?, files, options),
+        files => return Process::of_any(files, options),
     };
     if is_url(word) {
         if options.url.is_some() {

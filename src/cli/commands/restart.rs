@@ -1,5 +1,6 @@
 //! `walpost restart`: restarts a connector through the REST API, and reports whether it runs again.
 
+use std::slice;
 use std::time::{Duration, Instant};
 
 use super::process::{self, Process};
@@ -75,7 +76,7 @@ pub(crate) async fn restart(
     let api = process.api(word)?;
     let name = api.connector();
     let (before, _) = fetch(&process).await?;
-    verify_connectors(&process, &before)?;
+    verify_connectors(&process, slice::from_ref(&before))?;
     let connector = find(&before, name);
     let mut problems = connector.iter().flat_map(|connector| &connector.problems);
     // The route accepts the restart of these connectors, but starts nothing.
@@ -146,7 +147,7 @@ async fn wait(
     loop {
         let fetched = fetch(process).await;
         let (verdict, _) = fetched.map_err(|failure| failure.within("after the restart"))?;
-        verify_connectors(process, &verdict)?;
+        verify_connectors(process, slice::from_ref(&verdict))?;
         if let Some(outcome) = judge(&verdict, name, earlier, requested.elapsed()) {
             return Ok((outcome, verdict));
         }

@@ -33,39 +33,79 @@ pub(crate) async fn status(
     format: ListFormat,
     wait: Option<Duration>,
 ) -> Result<(String, u8), Failure> {
-    let (verdict, json) = match wait {
+    let answers = match wait {
         Some(limit) => wait_until_ready(process, limit).await?,
-        None => fetch(process).await?,
+        None => ask_processes(process).await?,
     };
-    verify_connectors(process, &verdict)?;
-    let is_good = match wait {
+    verify_connectors(process, &answers.verdicts)?;
+    let is_good = answers.verdicts.iter().all(|verdict| match wait {
         Some(_) => verdict.is_ready_for_events(),
         None => verdict.level == Severity::Well,
-    };
+    });
+    let rendered: String = answers.verdicts.iter().map(render).collect();
     let text = match format {
         ListFormat::Text if wait.is_some() && !is_good => {
-            format!("Not ready for events.\n{}", render(&verdict))
+            format!("Not ready for events.\n{rendered}")
         }
-        ListFormat::Text => render(&verdict),
-        ListFormat::Json => format!("{json}\n"),
+        ListFormat::Text => rendered,
+        ListFormat::Json => answers.json_lines,
     };
     Ok((text, if is_good { 0 } else { NOT_WELL }))
 }
 
+/// The verdict of each process that was asked.
+#[derive(Default)]
+struct Answers {
+    verdicts: Vec<Verdict>,
+    json_lines: String,
+}
+
+/// Asks one address after the other until all connectors are found. Files may share a process whatever their
+/// `listeners`, so an address that fails matters only if a connector is missing.
+async fn ask_processes(process: &Process) -> Result<Answers, Failure> {
+    let mut answers = Answers::default();
+    let mut first_failure = None;
+    for url in std::iter::once(&process.url).chain(&process.other_urls) {
+        match fetch_from(url, process).await {
+            Ok((verdict, _))
+                if !process.other_urls.is_empty()
+                    && verdict.connectors.is_empty()
+                    && !is_starting(&verdict) => {}
+            Ok((verdict, json)) => {
+                answers.verdicts.push(verdict);
+                let _ = writeln!(answers.json_lines, "{json}");
+                if process.verify_runs(&running(&answers.verdicts)).is_ok() {
+                    return Ok(answers);
+                }
+            }
+            Err(failure) => first_failure = first_failure.or(Some(failure)),
+        }
+    }
+    first_failure.map_or(Ok(answers), Err)
+}
+
+fn running(verdicts: &[Verdict]) -> Vec<&str> {
+    let connectors = verdicts.iter().flat_map(|verdict| &verdict.connectors);
+    Vec::from_iter(connectors.map(|connector| connector.name.as_str()))
+}
+
 /// Returns the last result once the connectors are ready, waiting cannot help, or the `limit` is reached. The process
 /// may not listen yet, and a cluster may not have the connector yet.
-async fn wait_until_ready(process: &Process, limit: Duration) -> Result<(Verdict, Value), Failure> {
+async fn wait_until_ready(process: &Process, limit: Duration) -> Result<Answers, Failure> {
     let mut last = Err(unreachable(
         &Failure::retriable("timed out"),
         process.files.as_ref(),
     ));
     let polling = async {
         loop {
-            last = fetch(process).await;
+            last = ask_processes(process).await;
             let is_final = match &last {
-                Ok((verdict, _)) => {
-                    verify_connectors(process, verdict).is_ok()
-                        && (verdict.is_ready_for_events() || verdict.level == Severity::Failed)
+                Ok(Answers { verdicts, .. }) => {
+                    verify_connectors(process, verdicts).is_ok()
+                        && (verdicts.iter().all(Verdict::is_ready_for_events)
+                            || verdicts
+                                .iter()
+                                .any(|verdict| verdict.level == Severity::Failed))
                 }
                 Err(failure) => failure.class() != Class::Retriable,
             };
@@ -79,24 +119,29 @@ async fn wait_until_ready(process: &Process, limit: Duration) -> Result<(Verdict
     last
 }
 
+/// A worker that is starting does not know its connectors yet.
+fn is_starting(verdict: &Verdict) -> bool {
+    verdict.connectors.is_empty() && verdict.level != Severity::Well
+}
+
 /// The health of other connectors says nothing about those that the command names.
-pub(super) fn verify_connectors(process: &Process, verdict: &Verdict) -> Result<(), Failure> {
-    let running = Vec::from_iter(verdict.connectors.iter().map(|it| it.name.as_str()));
-    // A worker that is starting does not know its connectors yet.
-    if running.is_empty() && verdict.level != Severity::Well {
+pub(super) fn verify_connectors(process: &Process, verdicts: &[Verdict]) -> Result<(), Failure> {
+    if verdicts.iter().any(is_starting) {
         return Ok(());
     }
-    process.verify_runs(&running).map_err(|mut failure| {
-        // The connector may have been renamed in its file, or added to it.
-        for edit in &verdict.edited_files {
-            failure = failure.detail(format!(
-                "{}. {}",
-                edit.title(),
-                edit.message.details.join(" ")
-            ));
-        }
-        failure
-    })
+    process
+        .verify_runs(&running(verdicts))
+        .map_err(|mut failure| {
+            // The connector may have been renamed in its file, or added to it.
+            for edit in verdicts.iter().flat_map(|verdict| &verdict.edited_files) {
+                failure = failure.detail(format!(
+                    "{}. {}",
+                    edit.title(),
+                    edit.message.details.join(" ")
+                ));
+            }
+            failure
+        })
 }
 
 fn request(url: &str, connectors: &[String]) -> Result<Request<Bytes>, Failure> {
@@ -166,14 +211,16 @@ fn unreachable(failure: &Failure, files: Option<&ConnectorFiles>) -> Failure {
 }
 
 pub(super) async fn fetch(process: &Process) -> Result<(Verdict, Value), Failure> {
+    fetch_from(&process.url, process).await
+}
+
+async fn fetch_from(url: &str, process: &Process) -> Result<(Verdict, Value), Failure> {
     let client = HttpClient::new(HttpOptions {
         timeout: Duration::from_secs(10),
         max_response_bytes: 64 << 20,
         ..HttpOptions::default()
     })?;
-    let response = client
-        .send(request(&process.url, &process.connectors)?)
-        .await;
+    let response = client.send(request(url, &process.connectors)?).await;
     let response = match response {
         Ok(response) => response,
         Err(failure) => {

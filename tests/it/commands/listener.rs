@@ -143,6 +143,19 @@ fn an_https_listener_is_found_and_a_name_may_look_like_a_file() {
     run_with(&["snapshot", "orders.json", "--url", &url], &trust)
         .expect(0)
         .says(&["no incremental snapshots"]);
+
+    // The files of two processes, each with its own listener.
+    let other = Scene::new("listener");
+    let mut second = other.spawn();
+    let other_url = format!("http://127.0.0.1:{}", second.port());
+    let other_file = write(
+        "b.json",
+        &other.connector().set("listeners", &other_url).json(),
+    );
+    let both = run_with(&["status", "--wait", "60s", &file, &other_file], &trust).expect(0);
+    assert_eq!(both.stdout.matches("  streaming  ").count(), 2);
+    second.stop();
+    run_with(&["status", &other_file, &file], &trust).expect(5);
     walpost.stop();
 }
 
