@@ -86,7 +86,7 @@ pub(crate) use slot::lock::SetupLock;
 pub(crate) use slot::replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use slot::temporary::TemporaryStream;
 pub(crate) use slot::undelivered::UndeliveredChanges;
-pub(crate) use slot::{ServerSample, SlotState};
+pub(crate) use slot::{Holder, ServerSample, SlotState};
 pub(crate) use snapshot::existing_rows::may_have_rows;
 pub(crate) use snapshot::slot_rows::leave_out_inserts;
 pub(crate) use snapshot::{SnapshotProgress, SnapshotReader};

@@ -7,12 +7,13 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::common::log::{LogCode, progress, warn};
+use crate::common::log::{LogCode, OngoingError, progress, warn};
 use crate::observability::Trouble;
 use crate::postgres::{Session, SessionPermit, SessionPermits};
 use crate::publish::context::Context;
-use crate::source::{CreatedSlot, Replication, ReplicationSlot};
+use crate::source::{CreatedSlot, Holder, Replication, ReplicationSlot};
 use crate::start::SlotAction;
 
 /// How often to query which transactions block the creation.
@@ -106,15 +107,7 @@ async fn wait_and_log_blockers(
         let holders = ReplicationSlot::new(session, slot)
             .creation_waits_for()
             .await?;
-        let names: Vec<String> = holders.iter().map(ToString::to_string).collect();
-        let why = if names.is_empty() {
-            "the server has not reached a consistent point; for a standby, run \
-                     pg_log_standby_snapshot() on its primary"
-                .to_owned()
-        } else {
-            format!("the server waits for the end of {}", names.join(", "))
-        };
-        let text = format!("slot {slot:?} is not created yet: {why}");
+        let text = describe_wait(slot, &holders);
         let pids: Vec<i32> = holders.iter().map(|holder| holder.pid).collect();
         match &last_logged {
             Some((known, at)) if *known == pids && Instant::now() < *at + WARN_INTERVAL => {}
@@ -122,11 +115,36 @@ async fn wait_and_log_blockers(
                 if began.elapsed() < WARN_INTERVAL {
                     progress!("{text}");
                 } else {
-                    warn!(LogCode::SlotCreationBlocked, "{text}");
+                    warn!(LogCode::SlotCreationBlocked, message = text.as_field());
                 }
                 last_logged = Some((pids, Instant::now()));
             }
         }
-        context.telemetry.trouble(Trouble::SetUp, Some(text));
+        let error = OngoingError::new(LogCode::SlotCreationBlocked, text);
+        context.telemetry.coded_trouble(Trouble::SetUp, Some(error));
     }
+}
+
+fn describe_wait(slot: &str, holders: &[Holder]) -> Diagnostic {
+    let summary = format!("slot {slot:?} is not created yet: the server");
+    if holders.is_empty() {
+        let step = Step::sql(
+            "For a standby, run this on its primary",
+            "SELECT pg_log_standby_snapshot()",
+        );
+        return Diagnostic::new(format!("{summary} has not reached a consistent point"))
+            .step(step.manual());
+    }
+    let names = Vec::from_iter(holders.iter().map(ToString::to_string));
+    // A prepared transaction has no session, and 0 in place of a pid.
+    let sessions = holders.iter().filter(|holder| holder.pid != 0);
+    let steps = Step::statements(
+        "To continue sooner, end the blocking session, which rolls back its transaction",
+        sessions.map(|holder| format!("SELECT pg_terminate_backend({})", holder.pid)),
+    );
+    Diagnostic::new(format!(
+        "{summary} waits for the end of {}",
+        names.join(", ")
+    ))
+    .steps(steps.into_iter().map(Step::manual))
 }

@@ -122,11 +122,15 @@ fn stranger(scene: &Scene) -> (postgres::Client, i32) {
 fn a_slot_whose_creation_waits_says_for_whom_and_is_given_up_with_the_process() {
     let mut scene = Scene::on("waits", Postgres::at_least(14, &[]), Kafka::shared());
     scene.event("k", 1);
-    let (mut stranger, pid) = stranger(&scene);
+    let (_stranger, pid) = stranger(&scene);
     let mut walpost = scene.spawn();
     for killed in [false, true] {
         let line = walpost.wait_log(&format!("server process {pid}, user"));
         assert!(line.contains("open for"), "{line}");
+        assert!(
+            line.contains(&format!("pg_terminate_backend({pid});")),
+            "{line}"
+        );
         assert!(!walpost.log().contains("planted-query-text"));
         let health = walpost.get("/health/ready");
         assert!(
@@ -144,7 +148,7 @@ fn a_slot_whose_creation_waits_says_for_whom_and_is_given_up_with_the_process() 
         walpost = walpost.again();
         walpost.allow("snapshot");
     }
-    stranger.batch_execute("commit").unwrap();
+    scene.sql(&format!("SELECT pg_terminate_backend({pid});"));
     walpost.wait_streaming();
     scene.tail("order").exactly(1);
 }

@@ -19,7 +19,7 @@ const STANDBY_REMEDY: &str = "start the standby, or remove its slot from synchro
     reload the server; delivery then resumes automatically";
 const LOCK_REMEDY: &str = "wait for that session's transaction, or end it; changes stay in postgres, and \
     delivery resumes automatically";
-const SETUP_REMEDY: &str = "fix the reported problem, and the connector continues; a new slot \
+const SETUP_REMEDY: &str = "wait, and the connector continues; a new slot \
     captures no change from before its creation has finished";
 const REPLAY_REMEDY: &str =
     "wait; streaming starts automatically, and a restart repeats the replay";
