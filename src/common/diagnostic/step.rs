@@ -196,13 +196,14 @@ impl Step {
     }
 
     /// The sentence that follows this setting, which is an element of `steps`. Successive settings that are all kept,
-    /// or all changed back, share one sentence after the last of them.
+    /// or all changed back, share one sentence after the last of them. That a setting stays goes without saying, unless
+    /// the sentence about a later, temporary one would seem to cover it.
     pub(crate) fn afterword(&self, steps: &[Step]) -> Option<&'static str> {
         let keep = self.keeps_setting()?;
         let position = steps.iter().position(|step| std::ptr::eq(step, self))?;
         let previous = steps[..position].iter().rev().find_map(Self::keeps_setting);
         let next = steps[position + 1..].iter().find_map(Self::keeps_setting);
-        if next == Some(keep) {
+        if next == Some(keep) || (keep && next.is_none()) {
             return None;
         }
         Some(match (keep, previous == Some(keep)) {

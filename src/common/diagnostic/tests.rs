@@ -98,11 +98,11 @@ fn every_form_has_the_steps_before_their_caveats_and_each_sentence_once() {
         .step(Step::setting("Or publish it", "b", "2"))
         .caused_by(cause)
         .caveat("It may take long.");
-    let line = "start: undecided. A fact. Hide it: `a=1`. Or publish it: `b=2`. Keep the new settings afterwards. \
+    let line = "start: undecided. A fact. Hide it: `a=1`. Or publish it: `b=2`. \
         It may take long. Or give up.";
     assert_eq!(message.to_string(), line);
     let lines = "start: undecided\n  A fact.\n  Hide it:\n    a=1\n  Or publish it:\n    b=2\n  \
-        Keep the new settings afterwards.\n  It may take long. Or give up.\n";
+        It may take long. Or give up.\n";
     assert_eq!(Layout::PIPE.diagnostic("", &message), lines);
 }
 

@@ -269,7 +269,7 @@ impl Check<'_> {
              updates and deletes",
             subject(table),
         ))
-        .detail("If you do not need it, leave it out with table.include.list or table.exclude.list.");
+        .caveat("If you do not need it, leave it out with table.include.list or table.exclude.list.");
         with_remedy(problem, table, publication, &self.publications)
     }
 }

@@ -132,7 +132,8 @@ fn partitions_with_their_own_keys_are_published_one_by_one() {
     create_topics(&scene, &["part_1", "part_2"]);
     let connector = every_table(&scene);
     let via_root = connector.clone().set("publish.via.partition.root", "true");
-    spawn(&scene, &via_root).expect_exit(2, &[NO_IDENTITY, "without publish.via.partition.root"]);
+    let step_first = "without publish.via.partition.root. If you do not need it";
+    spawn(&scene, &via_root).expect_exit(2, &[NO_IDENTITY, step_first]);
     let warnings = check(&scene, &connector).expect(0).warnings();
     assert!(!warnings.contains("null key"), "{warnings}");
     start(&scene, &connector).stop();

@@ -64,9 +64,10 @@ fn a_poison_event_stops_the_sink_behind_those_before_it() {
             "Fix the constraint, statement or setting that rejects the event, then restart the connector. \
              If the cause cannot be fixed",
             ".dead-letters`. Then let",
-"`errors.tolerance=all`. Keep the new settings afterwards.",
+            "`errors.tolerance=all`.",
         ],
     );
+    assert!(!walpost.log().contains("settings afterwards"));
     expect_effects(&mut scene, 4);
     scene.sql("alter table effect drop constraint known");
     let mut next = walpost.again();
