@@ -356,14 +356,14 @@ impl Failure {
         self
     }
 
-    /// Marks that the server lets nobody in because it is shutting down.
+    /// Marks that the server has ended or refused a session as it does in a shutdown.
     #[must_use]
     pub(crate) fn about_server_stopping(mut self) -> Self {
         self.server_stopping = true;
         self
     }
 
-    /// Whether the server lets nobody in because it is shutting down.
+    /// Whether the server may be shutting down. `pg_terminate_backend` looks the same.
     pub(crate) fn is_server_stopping(&self) -> bool {
         self.server_stopping
     }

@@ -92,7 +92,9 @@ impl RunningStream<'_> {
                 _ = credential_checks.tick(), if waits => self.reconnect_if_credentials_changed(),
                 admitted = self.tasks.admit_heartbeat(), if beats => admitted?,
                 () = &mut server_stopping => {
-                    let failure = Failure::retriable("the server is shutting down");
+                    let failure = Failure::retriable(
+                        "Postgres has ended or refused an SQL session, as pg_terminate_backend or a restart does",
+                    );
                     return Err(failure.coded(LogCode::PostgresUnreachable));
                 }
                 failure = &mut undecided, if may_stop => return Err(failure),

@@ -164,18 +164,19 @@ fn postgres_may_restart_crash_and_end_our_session() {
             scene.event("k", n);
         }
     };
+    // Before the restarts, which Postgres reports with the same SQLSTATE.
+    more(&mut scene);
+    scene.sql("select pg_terminate_backend(pid) from pg_stat_replication");
+    walpost.wait_log("Postgres has ended the session, as pg_terminate_backend");
+    more(&mut scene);
+    let position = scene.position();
+    scene.wait_confirmed(position);
     for how in [Shutdown::Fast, Shutdown::Immediate] {
         more(&mut scene);
         scene.postgres.restart(how);
         scene.reconnect();
         more(&mut scene);
     }
-    wait::until("streaming again", wait::SOON, || {
-        scene.number("select count(*) from pg_stat_replication where state = 'streaming'")
-            == Some(1)
-    });
-    scene.sql("select pg_terminate_backend(pid) from pg_stat_replication");
-    more(&mut scene);
     wait::until("all rows arrive", Duration::from_secs(60), || {
         let records = scene.records("order");
         let mut newest = 0;

@@ -105,6 +105,32 @@ fn slot_creation_may_take_longer_than_the_query_timeout() {
         .unwrap();
     walpost.wait_streaming();
     assert!(!walpost.log().contains("no response"));
+    walpost.stop();
+
+    // The slot's monitor learns why its session has ended only if that happens during a query.
+    let mut walpost = scene.start().allowing("interrupted");
+    stranger
+        .batch_execute("begin; lock table pg_replication_slots")
+        .unwrap();
+    let end_monitor = "select count(pg_terminate_backend(pid)) from pg_stat_activity
+                       where wait_event_type = 'Lock' and query like '%WHERE application_name =%'";
+    wait::until("the monitor waits", wait::SOON, || {
+        // The lock covers pg_database, so only its holder can read the activity.
+        stranger
+            .batch_execute("select pg_stat_clear_snapshot()")
+            .unwrap();
+        stranger
+            .query_one(end_monitor, &[])
+            .unwrap()
+            .get::<_, i64>(0)
+            == 1
+    });
+    stranger.batch_execute("commit").unwrap();
+    let line = walpost.wait_log("interrupted");
+    assert!(
+        line.contains("has ended or refused an SQL session"),
+        "{line}"
+    );
 }
 
 /// Somebody's forgotten transaction.

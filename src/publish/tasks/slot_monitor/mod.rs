@@ -111,7 +111,7 @@ impl MonitorHandle {
         self.waiters.began.notified().await;
     }
 
-    /// Resolves when the server is shutting down and waits for the stream to be closed.
+    /// Resolves when the server may be shutting down, for which it waits until the stream is closed.
     pub(in crate::publish) async fn server_stopping(&self) {
         self.stopping.notified().await;
     }
