@@ -2,8 +2,9 @@
 # of your copy. Adjust the thresholds as needed, and test the rules with `promtool test rules
 # monitoring/alerts_test.yaml`.
 #
-# Processes belong to one installation if their labels differ only in instance, pod, node and
-# pod_template_hash. Every other label separates installations, and stays on their alerts.
+# Processes belong to one installation if their labels differ only in those that name a process, its
+# pod or its node. Every other label separates installations, and stays on their alerts. A rule file
+# has no variables, so the rules repeat that list. To extend it, replace "(instance," everywhere.
 groups:
   - name: walpost
     rules:
@@ -11,16 +12,16 @@ groups:
         # The connectors of each installation that has a target that is down. The rule reads its own
         # result, so it remembers a connector however long ago a process has reported it.
         expr: |
-          group without (instance, pod, node, pod_template_hash, role) (
+          group without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, role) (
             last_over_time(walpost_role[2h]) or last_over_time(walpost:connector_target_down[2h])
           )
-            and ignoring (instance, pod, node, pod_template_hash, connector) up == 0
+            and ignoring (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, connector) up == 0
 
       - alert: WalpostAbsent
         # An installation without a known connector can be recognized only by the name of its job.
         expr: |
           absent(walpost_build_info)
-            or max without (instance, pod, node, pod_template_hash) (up{job=~"(?i).*walpost.*"}) == 0
+            or max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (up{job=~"(?i).*walpost.*"}) == 0
             unless ignoring (connector) walpost:connector_target_down
         for: 5m
         labels: { severity: critical }
@@ -31,8 +32,8 @@ groups:
       - alert: WalpostNobodyActive
         # A reconciliation reads and is never active.
         expr: |
-          sum without (instance, pod, node, pod_template_hash, role) (walpost_role{role="active"}) == 0
-            unless ignoring (instance, pod, node, pod_template_hash, state) walpost_state{state="reconciling"} == 1
+          sum without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, role) (walpost_role{role="active"}) == 0
+            unless ignoring (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, state) walpost_state{state="reconciling"} == 1
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -42,10 +43,10 @@ groups:
       - alert: WalpostGone
         # No process reports the connector any more. The 15 min bridge the replacement of a pod.
         expr: |
-          group without (instance, pod, node, pod_template_hash, role) (
+          group without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, role) (
             last_over_time(walpost_role[2h]) or last_over_time(walpost:connector_target_down[15m])
           )
-            unless ignoring (instance, pod, node, pod_template_hash, role) walpost_role
+            unless ignoring (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, role) walpost_role
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -56,7 +57,7 @@ groups:
         # Covers every problem of `walpost status`. The level is no label of the alert, so that a
         # change between these levels does not restart the wait.
         expr: |
-          max without (instance, pod, node, pod_template_hash, level) (
+          max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, level) (
             walpost_status_level{level=~"failed|stalled|attention"}
           ) == 1
         for: 4m
@@ -76,7 +77,7 @@ groups:
       - alert: WalpostSlow
         expr: |
           histogram_quantile(0.99,
-            sum without (instance, pod, node, pod_template_hash) (rate(walpost_delivery_seconds_bucket[5m]))
+            sum without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (rate(walpost_delivery_seconds_bucket[5m]))
           ) > 30
         for: 10m
         labels: { severity: warning }
@@ -146,32 +147,32 @@ groups:
       - alert: WalpostDeadLetters
         # While the count is unknown, the last one holds for 2 h, and new records alert for 15 min.
         expr: |
-          (max without (instance, pod, node, pod_template_hash) (walpost_pending_dead_letters)
-            or last_over_time(max without (instance, pod, node, pod_template_hash) (walpost_pending_dead_letters)[2h:1m])) > 0
+          (max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_pending_dead_letters)
+            or last_over_time(max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_pending_dead_letters)[2h:1m])) > 0
           or (increase(walpost_dead_letters_total[15m]) > 0
             or walpost_dead_letters_total unless walpost_dead_letters_total offset 15m)
-            unless ignoring (instance, pod, node, pod_template_hash, cause) walpost_pending_dead_letters
+            unless ignoring (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, cause) walpost_pending_dead_letters
         labels: { severity: warning }
         annotations:
           summary: Events of {{ $labels.connector }} went to the dead-letter topic ({{ or $labels.cause "pending" }})
           runbook_url: docs/alerts.md#walpostdeadletters
 
       - alert: WalpostDeadLettersLost
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_lost_dead_letters) > 0
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_lost_dead_letters) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} pending dead-letter records of {{ $labels.connector }} were deleted"
           runbook_url: docs/alerts.md#walpostdeadletterslost
 
       - alert: WalpostEventsMissing
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_missing_events) > 0
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_missing_events) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} events of {{ $labels.connector }} are missing from Kafka"
           runbook_url: docs/alerts.md#walposteventsmissing
 
       - alert: WalpostEventsMayBeMissing
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_loss_causes) > 0
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_loss_causes) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -179,7 +180,7 @@ groups:
           runbook_url: docs/alerts.md#walposteventsmaybemissing
 
       - alert: WalpostTopicsMayDiffer
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_marked_tables) > 0
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_marked_tables) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -187,7 +188,7 @@ groups:
           runbook_url: docs/alerts.md#walposttopicsmaydiffer
 
       - alert: WalpostVerificationFails
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_verify_failing) == 1
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_verify_failing) == 1
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -195,7 +196,7 @@ groups:
           runbook_url: docs/alerts.md#walpostverificationfails
 
       - alert: WalpostNotVerified
-        expr: time() - max without (instance, pod, node, pod_template_hash) (walpost_verified_through_timestamp_seconds) > 3600
+        expr: time() - max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_verified_through_timestamp_seconds) > 3600
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -203,7 +204,7 @@ groups:
           runbook_url: docs/alerts.md#walpostnotverified
 
       - alert: WalpostMarkingStalled
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_mark_failing == 1 or walpost_mark_lag_seconds > 60)
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_mark_failing == 1 or walpost_mark_lag_seconds > 60)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -211,7 +212,7 @@ groups:
           runbook_url: docs/alerts.md#walpostmarkingstalled
 
       - alert: WalpostRowsUnsent
-        expr: max without (instance, pod, node, pod_template_hash) (walpost_oldest_unsent_seconds) > 300
+        expr: max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_oldest_unsent_seconds) > 300
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -220,11 +221,11 @@ groups:
 
       - alert: WalpostSinkStands
         expr: |
-          sum without (instance, pod, node, pod_template_hash, topic) (walpost_lag_records) > 0
-            unless sum without (instance, pod, node, pod_template_hash, topic) (rate(walpost_events_total[10m])) > 0
-            unless sum without (instance, pod, node, pod_template_hash) (rate(walpost_duplicate_events_total[10m])) > 0
-            or sum without (instance, pod, node, pod_template_hash, topic) (walpost_lag_records or walpost_stalled_seconds * 0)
-            and max without (instance, pod, node, pod_template_hash) (walpost_stalled_seconds) > 30
+          sum without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, topic) (walpost_lag_records) > 0
+            unless sum without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, topic) (rate(walpost_events_total[10m])) > 0
+            unless sum without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (rate(walpost_duplicate_events_total[10m])) > 0
+            or sum without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name, topic) (walpost_lag_records or walpost_stalled_seconds * 0)
+            and max without (instance, pod, node, pod_template_hash, controller_revision_hash, statefulset_kubernetes_io_pod_name, apps_kubernetes_io_pod_index, pod_name, pod_ip, node_name, kubernetes_pod_name, kubernetes_node, k8s_pod_name, k8s_pod_uid, k8s_node_name, k8s_replicaset_name) (walpost_stalled_seconds) > 30
         for: 10m
         labels: { severity: critical }
         annotations:

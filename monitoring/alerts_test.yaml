@@ -514,6 +514,15 @@ tests:
     promql_expr_test:
       - { expr: 'last_over_time(ALERTS{alertstate="firing"}[50m])', eval_time: 50m, exp_samples: [] }
 
+  - name: the pods of a StatefulSet are one installation, also with their own labels mapped
+    interval: 1m
+    input_series:
+      - { series: 'walpost_build_info{job="walpost", instance="a", kubernetes_pod_name="a", pod_name="a", statefulset_kubernetes_io_pod_name="a", apps_kubernetes_io_pod_index="0", controller_revision_hash="r0"}', values: "1x20" }
+      - { series: 'walpost_role{job="walpost", instance="a", kubernetes_pod_name="a", pod_name="a", statefulset_kubernetes_io_pod_name="a", apps_kubernetes_io_pod_index="0", controller_revision_hash="r0", connector="shop", role="active"}', values: "1x20" }
+      - { series: 'walpost_role{job="walpost", instance="b", kubernetes_pod_name="b", pod_name="b", statefulset_kubernetes_io_pod_name="b", apps_kubernetes_io_pod_index="1", controller_revision_hash="r1", connector="shop", role="active"}', values: "0x20" }
+    promql_expr_test:
+      - { expr: 'ALERTS', eval_time: 20m, exp_samples: [] }
+
   - name: pods that never report replace a dead one, with a gap between their targets
     interval: 1m
     input_series:

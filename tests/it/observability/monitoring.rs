@@ -33,8 +33,20 @@ fn promtool(arguments: &[&str], input: Stdio) {
     assert!(output.status.success(), "promtool {arguments:?}: {said}");
 }
 
+/// The value of the dashboard's variable.
+fn process_labels() -> String {
+    let dashboard = fs::read_to_string(published("grafana.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let mut variables = dashboard["templating"]["list"].as_array().unwrap().iter();
+    let variable = variables.find(|variable| variable["name"] == "process_labels");
+    variable.unwrap()["query"].as_str().unwrap().to_owned()
+}
+
 #[test]
 fn alerts_fire_when_they_should_and_only_then() {
+    let rules = fs::read_to_string(published("alerts.yaml")).unwrap();
+    let whole_lists = rules.matches(&process_labels()).count();
+    assert_eq!(rules.matches("(instance, ").count(), whole_lists);
     let tests = published("alerts_test.yaml");
     promtool(&["test", "rules", tests.to_str().unwrap()], Stdio::null());
 }
@@ -50,7 +62,7 @@ fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
             .iter()
             .map(|(labels, value)| json!({"labels": labels, "value": value})))
         .collect();
-        json!({"expr": panel["targets"][0]["expr"], "eval_time": time, "exp_samples": samples})
+        json!({"expr": filled_in(&panel["targets"][0], "5m"), "eval_time": time, "exp_samples": samples})
     };
     let series = |env: &str, pod: &str, state: &str, values: &str| {
         let process = format!(r#"env="{env}",instance="{pod}",pod="{pod}""#);
@@ -283,6 +295,7 @@ fn filled_in(target: &Value, rate_interval: &str) -> String {
         .as_str()
         .unwrap()
         .replace("$__rate_interval", rate_interval)
+        .replace("$process_labels", &process_labels())
         .replace("$connector", ".+");
     assert!(!query.contains('$'), "{query}");
     query
