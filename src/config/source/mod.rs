@@ -252,6 +252,8 @@ fn tables(
         schemas: view.filter("schema"),
         tables: view.filter("table"),
         partitions: settings.view("", &OWN).flag("include.partitions"),
+        follows_roots: view.flag("publish.via.partition.root")
+            && ChangeEvents::is_enabled(settings),
         renamed: Vec::new(),
     };
     let decodes =

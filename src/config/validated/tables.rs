@@ -112,6 +112,8 @@ pub(crate) struct TableFilter {
     pub(crate) tables: NameFilter,
     /// `include.partitions`: a partition is ours when its root is.
     pub(crate) partitions: bool,
+    /// `publish.via.partition.root` for change events: a partition is left out with its root.
+    pub(crate) follows_roots: bool,
     /// Tables of ours that have another name by now than the file says.
     pub(crate) renamed: Vec<Renamed>,
 }
@@ -154,6 +156,19 @@ impl TableFilter {
     /// Whether a list says by this name that the table is not one of ours.
     pub(crate) fn excludes(&self, schema: &str, table: &str) -> bool {
         self.schemas.excludes(schema) || self.tables.excludes(&format!("{schema}.{table}"))
+    }
+
+    /// Whether the lists leave out the partitions of this table with it, although a wildcard matches their names. A
+    /// file with an include list cannot have an exclude list, so an exception from a wildcard counts as an exclusion.
+    pub(crate) fn excludes_partitions_of(&self, schema: &str, root: &str) -> bool {
+        if !self.follows_roots || self.takes(schema, root) {
+            return false;
+        }
+        let is_exception = self.tables.include.iter().any(|entry| {
+            entry.matches(&format!("{schema}.x{root}"))
+                && entry.matches(&format!("{schema}.{root}x"))
+        });
+        is_exception || self.excludes(schema, root)
     }
 
     /// The name under which the rest of the file knows the table: rules for columns, transforms.

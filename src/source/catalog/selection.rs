@@ -43,7 +43,28 @@ impl Catalog<'_> {
 
 impl Selection {
     pub(in crate::source) fn new(filter: &TableFilter, catalog: &[Table]) -> Self {
-        let takes = |table: &Table| filter.takes(&table.name.0, &table.name.1);
+        let excluded_roots: HashSet<u32> = catalog
+            .iter()
+            .filter(|table| {
+                table.partitioned && filter.excludes_partitions_of(&table.name.0, &table.name.1)
+            })
+            .map(|table| table.oid)
+            .collect();
+        let takes = |table: &Table| {
+            if table
+                .ancestors
+                .iter()
+                .any(|oid| excluded_roots.contains(oid))
+                && !filter
+                    .tables
+                    .include
+                    .iter()
+                    .any(|entry| entry.spells_table(&[table.label()]))
+            {
+                return false;
+            }
+            filter.takes(&table.name.0, &table.name.1)
+        };
         let listed: HashMap<u32, &TableName> = catalog
             .iter()
             .filter(|table| !table.is_unpublishable && takes(table))
@@ -104,6 +125,40 @@ mod tests {
             let selection = Selection::new(&filter, &tree());
             assert_eq!(selection.tables, tables, "{include}");
             assert_eq!(selection.parents.len(), children, "{include}");
+        }
+    }
+
+    #[test]
+    fn a_partition_follows_its_excluded_root_unless_it_is_named() {
+        for (include, exclude, follows_roots, tables) in [
+            (Some("(?!a.t10$)[abc][.].*"), None, true, &[1, 2, 3][..]),
+            (
+                Some("(?!a.t10$)[abc][.].*|b.t12"),
+                None,
+                false,
+                &[1, 2, 3, 11, 12],
+            ),
+            (Some("(?!a.t10$)a[.].*|b.t12"), None, true, &[1, 2, 3, 12]),
+            (Some("b[.].*"), None, true, &[11, 12]),
+            (None, Some("a.t10|d.*"), true, &[1, 2, 3]),
+        ] {
+            let mut filter = TableFilter {
+                follows_roots,
+                ..TableFilter::default()
+            };
+            filter
+                .tables
+                .include
+                .extend(include.map(|text| Pattern::new(text).unwrap()));
+            filter
+                .tables
+                .exclude
+                .extend(exclude.map(|text| Pattern::new(text).unwrap()));
+            assert_eq!(
+                Selection::new(&filter, &tree()).tables,
+                tables,
+                "{include:?}"
+            );
         }
     }
 }

@@ -291,6 +291,7 @@ mod tests {
                 exclude: Vec::new(),
             },
             partitions: true,
+            follows_roots: false,
             renamed: Vec::new(),
         }
     }

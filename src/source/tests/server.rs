@@ -121,6 +121,7 @@ pub(super) fn tables(include: &str) -> TableFilter {
             exclude: Vec::new(),
         },
         partitions: true,
+        follows_roots: false,
         renamed: Vec::new(),
     }
 }

@@ -106,6 +106,48 @@ fn the_pasted_options_and_settings_work_with_any_name() {
     walpost.stop();
 }
 
+/// Runs `init --for` on the file that `init` has written.
+fn prepare(scene: &Scene) -> Finished {
+    let (url, path) = (url(scene, server::USER), file(scene));
+    let arguments = [
+        "init",
+        "--for",
+        path.to_str().unwrap(),
+        "--url",
+        &url,
+        "--yes",
+    ];
+    run_with(
+        &arguments,
+        &[
+            PASSWORD,
+            ("CONNECT_OFFSET_STORAGE_TOPIC", &scene.offset_topic()),
+        ],
+    )
+}
+
+#[test]
+fn a_later_partition_of_an_excluded_table_stays_out() {
+    let mut scene = fresh();
+    scene.sql(
+        "create table orders (id int primary key);
+         create table logins (id int primary key, name text) partition by list (id)",
+    );
+    init_with(&scene, &["--exclude=public.logins".to_owned()]).expect(0);
+    let mut walpost = start(&scene);
+    scene.sql("create table later partition of logins default; insert into logins values (1, 'a')");
+    prepare(&scene).expect(0).says(&["already has everything"]);
+    scene.sql("insert into orders values (1)");
+    scene
+        .follow(&[&format!("{}.changes.public.orders", scene.name)])
+        .at_least(1);
+    walpost.stop();
+    assert_eq!(
+        scene.number("select count(*) from pg_publication_rel"),
+        Some(1)
+    );
+}
+
 #[test]
 fn a_terminal_is_asked_about_tables_without_a_key_and_credentials_in_a_key() {
     let mut scene = fresh();

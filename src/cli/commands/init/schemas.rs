@@ -67,6 +67,7 @@ impl Schemas {
     }
 
     /// Their entries in `table.include.list`, with exceptions, because a file cannot also have an exclude list.
+    /// A later partition follows its root. The present ones are named, so that they stay out once they are detached.
     pub(super) fn expressions(&self, left_out: &[Table]) -> Vec<String> {
         let mut expressions = Vec::new();
         for name in self.names() {
