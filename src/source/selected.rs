@@ -5,6 +5,7 @@ use super::catalog::{Catalog, Publication, Table, Types};
 use super::change_events::publication::{by_partition, is_left_out, takes_every_table};
 use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
+use super::{Hiding, RouteTable, TableRouting};
 use crate::common::error::Failure;
 use crate::config::{Autocreate, SourceConnector};
 
@@ -91,5 +92,29 @@ impl<'c> SelectedTables<'c> {
         let names = RuleNames::of(sender, &connector.tables);
         let resolved = ResolvedTable::described(connector, &relation, description, &names);
         Ok((relation, resolved))
+    }
+
+    /// The columns of a sender's relation, each with what the column rules and the transforms hide of it.
+    pub(crate) fn hiding(
+        &self,
+        table: &Table,
+        sender: &Table,
+        routing: RouteTable,
+    ) -> Result<Vec<(String, Hiding)>, Failure> {
+        let connector = self.connector;
+        let (relation, resolved) = self.resolve(table, sender)?;
+        let by_chain = match routing(connector, &relation.schema, &relation.table) {
+            TableRouting::ChangeEvents(probes) if !connector.routing.transforms.is_empty() => {
+                (probes.chain)(connector, &relation, &resolved.facts)
+            }
+            _ => Vec::new(),
+        };
+        let names = RuleNames::of(sender, &connector.tables);
+        let columns = relation.columns.iter().enumerate().map(|(index, column)| {
+            let by_rule = Hiding::of(&names.rule(&connector.routing.columns, &column.name));
+            let by_chain = by_chain.get(index).copied().unwrap_or(Hiding::Nothing);
+            (column.name.clone(), by_rule.max(by_chain))
+        });
+        Ok(columns.collect())
     }
 }

@@ -9,7 +9,7 @@ use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Table};
 use crate::source::slot::holder_settings::possible_readers;
-use crate::source::{Hiding, RouteTable, RuleNames, SelectedTables, TableRouting};
+use crate::source::{Hiding, RouteTable, SelectedTables};
 
 /// How many tables or slots a message names.
 const NAMED_MAX: usize = 10;
@@ -42,20 +42,8 @@ impl OtherReaders {
         let mut hiding = Vec::new();
         for table in &selected.tables {
             for sender in selected.senders(table) {
-                let (relation, resolved) = selected.resolve(table, sender)?;
-                let names = RuleNames::of(sender, &connector.tables);
-                let mut columns: Vec<Hiding> = relation
-                    .columns
-                    .iter()
-                    .map(|column| Hiding::of(&names.rule(&connector.routing.columns, &column.name)))
-                    .collect();
-                if let TableRouting::ChangeEvents(probes) =
-                    routing(connector, &relation.schema, &relation.table)
-                    && !connector.routing.transforms.is_empty()
-                {
-                    columns.extend((probes.chain)(connector, &relation, &resolved.facts));
-                }
-                if columns.iter().any(|column| *column > Hiding::Nothing) {
+                let columns = selected.hiding(table, sender, routing)?;
+                if columns.iter().any(|(_, hidden)| *hidden > Hiding::Nothing) {
                     hiding.push(sender.oid);
                 }
             }

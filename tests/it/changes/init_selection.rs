@@ -149,6 +149,36 @@ fn a_later_partition_of_an_excluded_table_stays_out() {
 }
 
 #[test]
+fn a_later_table_is_added_once_the_file_decides_on_its_credentials() {
+    let mut scene = fresh();
+    scene.sql("create table orders (id int primary key)");
+    init(&scene, &SCHEMA).expect(0);
+    scene.sql("create table oauth (id int primary key, access_token text); create table invites (token text primary key)");
+    let refused = prepare(&scene)
+        .expect(2)
+        .says(&["nothing was changed", "public.invites.token"]);
+    let line = pasted(&refused, "column.exclude.list").concat();
+    let (property, value) = line.split_once('=').unwrap();
+    set(&scene, property, value);
+    const ACCEPT_LIST: &str = "column.rule.mismatch.accept.list";
+    prepare(&scene)
+        .expect(2)
+        .says(&[&format!("{ACCEPT_LIST}=public.invites.token")]);
+    assert_eq!(
+        scene.number("select count(*) from pg_publication_rel"),
+        Some(1)
+    );
+
+    set(&scene, ACCEPT_LIST, "public.invites.token");
+    prepare(&scene).expect(0);
+    let mut walpost = start(&scene).allowing_any_warning();
+    scene.sql("insert into oauth values (1, 'a')");
+    let mut tail = scene.follow(&[&format!("{}.changes.public.oauth", scene.name)]);
+    assert_eq!(json(&tail.at_least(1)[0].value)["after"], json!({"id": 1}));
+    walpost.stop();
+}
+
+#[test]
 fn a_terminal_is_asked_about_tables_without_a_key_and_credentials_in_a_key() {
     let mut scene = fresh();
     scene.sql(

@@ -4,6 +4,7 @@
 //! so a second run completes an interrupted one.
 
 mod access;
+mod credentials;
 mod loading;
 mod marking;
 mod other_readers;
@@ -149,6 +150,9 @@ impl<'a> Preparation<'a> {
         }
         let verified = verify_nothing_is_exposed(&self.admin.session, plan.connector(), &earlier);
         Box::pin(verified).await.map_err(unchanged)?;
+        Box::pin(credentials::verify(self, &plan))
+            .await
+            .map_err(unchanged)?;
         let privileges = Privileges::read(&self.admin.session, &self.file.source, &plan.published);
         let privileges = privileges.await.map_err(unchanged)?;
         let cleanups = outboxes::read_cleanups(self, &plan).await?;
