@@ -42,7 +42,9 @@ fn a_named_role_gets_the_outbox_and_keeps_it() {
     let mut scene = database_of_app();
     scene.sql("revoke usage on schema public from public");
     let named = [&EVERYTHING[..], &["--owner", ROLE]].concat();
-    init(&scene, &named).expect(2).says(&["does not exist"]);
+    init(&scene, &named)
+        .expect(2)
+        .says(&["does not exist", &format!("CREATE ROLE {QUOTED} LOGIN;")]);
     assert!(!file(&scene).exists());
 
     scene.sql(&format!("create role {QUOTED}"));
@@ -80,6 +82,22 @@ fn the_printed_sql_the_sample_and_later_partitions_belong_to_the_owner() {
         .says(&["postgresql://app@"]);
     scene.sql("select outbox_create_partitions(9)");
     assert_owns_all(&mut scene, "app");
+
+    start_again(&mut scene);
+    scene.sql(&scene::file("outbox_partitioned.sql"));
+    let done = init(&scene, &EVERYTHING)
+        .expect(0)
+        .says(&["cannot write to the outbox"]);
+    for line in done
+        .stdout
+        .lines()
+        .filter(|line| line.trim().starts_with("GRANT "))
+    {
+        scene.sql(line);
+    }
+    scene.sql(&format!(
+        "set role app; {INSERT}; select outbox_resend(id) from outbox"
+    ));
 }
 
 #[test]

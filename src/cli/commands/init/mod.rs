@@ -488,6 +488,9 @@ fn next(
     let mut notices = place.secret_notice(login);
     if polled.is_none() {
         notices += &layout.item(0, &writers.notice());
+        if let Some(advice) = writers.advice().filter(|_| request.owner.is_none()) {
+            notices += &layout.diagnostic("note: ", &advice);
+        }
     }
     if request.sample {
         let folder = place.connector.parent().unwrap_or(Path::new("."));

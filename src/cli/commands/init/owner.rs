@@ -5,10 +5,10 @@
 
 use serde::Deserialize;
 
-use crate::common::diagnostic::Step;
+use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::text::some_of;
-use crate::postgres::{Session, literal};
+use crate::postgres::{Session, identifier, literal};
 use crate::source::{Catalog, OutboxTable};
 
 const NAMED_ROLES: usize = 10;
@@ -86,6 +86,26 @@ pub(super) async fn check(
     owner: &str,
     table: Option<&OutboxTable>,
 ) -> Result<(), Failure> {
+    let sql = format!(
+        "SELECT to_json(rolname) FROM pg_roles WHERE rolname = {}",
+        literal(owner)
+    );
+    let found: Vec<String> = Catalog::new(session)
+        .json("look up the role of --owner", &sql)
+        .await?;
+    if found.is_empty() {
+        let statement = format!("CREATE ROLE {} LOGIN", identifier(owner));
+        return Err(Failure::config(format!(
+            "nothing was changed: role {owner:?} of --owner does not exist"
+        ))
+        .step(
+            Step::sql(
+                "Unless its name is mistyped, create it, and repeat this command",
+                statement,
+            )
+            .manual(),
+        ));
+    }
     if let Some(table) = table {
         let present = Writers::read(session, table).await?.owner;
         if present == owner {
@@ -128,6 +148,9 @@ pub(super) struct Writers {
     owner: String,
     /// The further roles that can log in and insert, without superusers.
     others: Vec<String>,
+    database_owner: String,
+    /// The statements without which that role cannot write.
+    grants: Vec<String>,
 }
 
 impl Writers {
@@ -135,8 +158,14 @@ impl Writers {
         let sql = format!(
             "SELECT json_build_object('owner', pg_get_userbyid(relowner), 'others', ARRAY(\
              SELECT rolname FROM pg_roles r WHERE rolcanlogin AND NOT rolsuper AND r.oid <> relowner \
-             AND has_any_column_privilege(r.oid, c.oid, 'INSERT') ORDER BY 1)) \
-             FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = {} AND relname = {}",
+             AND has_any_column_privilege(r.oid, c.oid, 'INSERT') ORDER BY 1), \
+             'database_owner', app, 'grants', array_remove(ARRAY[\
+             CASE WHEN NOT has_schema_privilege(app, n.oid, 'USAGE') \
+             THEN format('GRANT USAGE ON SCHEMA %I TO %I', nspname, app) END, \
+             CASE WHEN NOT has_any_column_privilege(app, c.oid, 'INSERT') \
+             THEN format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I', nspname, relname, app) END], NULL)) \
+             FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, pg_database, pg_get_userbyid(datdba) app \
+             WHERE datname = current_database() AND nspname = {} AND relname = {}",
             literal(&table.schema),
             literal(&table.name)
         );
@@ -146,6 +175,22 @@ impl Writers {
         found
             .pop()
             .ok_or_else(|| Failure::config(format!("table {} was dropped", table.label())))
+    }
+
+    /// How to let the database's owner write, if it cannot.
+    pub(super) fn advice(&self) -> Option<Diagnostic> {
+        if self.grants.is_empty() {
+            return None;
+        }
+        let summary = format!(
+            "role {}, which owns the database, cannot write to the outbox",
+            self.database_owner
+        );
+        let steps = Step::statements(
+            "If your application has that role, grant it access",
+            self.grants.clone(),
+        );
+        Some(Diagnostic::new(summary).steps(steps.into_iter().map(Step::manual)))
     }
 
     pub(super) fn notice(&self) -> String {
