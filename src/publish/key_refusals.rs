@@ -128,7 +128,7 @@ pub(super) fn with_identity_steps(refusal: Failure, steps: Option<Vec<Step>>) ->
              present identity in message.key.columns.",
         ),
         Some(steps) => refusal
-            .detail(
+            .caveat(
                 "Instead of extending the identity, you can name a key within it in message.key.columns, or \
                  add u and d to skipped.operations.",
             )

@@ -793,7 +793,7 @@ pub(super) fn reject_row_security(
     let bypass = format!("ALTER ROLE {user} BYPASSRLS");
     let mut failure = Failure::config(summary);
     if !marks {
-        failure = failure.detail(
+        failure = failure.caveat(
             "If no restrictive policy applies, a policy that lets the role select every row is \
              enough. Streaming is not affected, so snapshot.mode=no_data needs no change, but \
              then the existing rows are not published. Change events also need every row once an \

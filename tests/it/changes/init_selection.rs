@@ -93,12 +93,8 @@ fn the_pasted_options_and_settings_work_with_any_name() {
     );
     walpost.stop();
 
-    for line in done.stdout.lines().map(str::trim) {
-        if line.starts_with("column.") {
-            let (property, value) = line.split_once('=').unwrap();
-            set(&scene, property, value);
-        }
-    }
+    options.extend(pasted(&done, "--publish-column"));
+    init_with(&scene, &options).expect(0);
     scene.sql("update users set token_count = 3");
     let mut walpost = start(&scene).allowing_any_warning();
     let row = json!({"id": 1, "API key, (old) ${x} ": "a", "token_count": 3});

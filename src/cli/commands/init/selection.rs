@@ -267,24 +267,25 @@ impl Selection {
             .hidden_columns()
             .map(|(table, column)| path(table, column))
             .collect();
-        let (first, others) = hidden.split_first()?;
-        let others = ColumnMismatch::extended(&[], others.iter().map(String::as_str));
-        let mut accepted: Vec<String> = self
-            .accepted_columns()
-            .map(|(table, column)| path(table, column))
-            .collect();
-        accepted.push(first.clone());
-        let accepted = ColumnMismatch::extended(&[], accepted.iter().map(String::as_str));
-        let instruction =
-            format!("To publish one, such as {first}, move it to the accept list in the file");
-        Some(
-            Diagnostic::new(format!("the file excludes the columns {}", hidden.join(", ")))
-                .detail("init excludes the names that suggest a credential, and cannot recognize other secrets.")
-                .detail("A new column of these tables stays out of the records until you decide on it.")
-                .step(Step::setting(instruction, EXCLUDE_LIST, &others).manual())
-                .step(Step::setting("", ColumnMismatch::ACCEPT_LIST, &accepted).manual())
-                .see("docs/hide-columns.md"),
-        )
+        if hidden.is_empty() {
+            return None;
+        }
+        let mut note = Diagnostic::new(format!("the file excludes the columns {}", hidden.join(", ")))
+            .detail("init excludes the names that suggest a credential, and cannot recognize other secrets.")
+            .detail("A new column of these tables stays out of the records until you decide on it.");
+        let guessed = self
+            .hidden_columns()
+            .find(|(table, column)| !self.is_named(&self.excluded, table, column));
+        if let Some((table, column)) = guessed {
+            let instruction =
+                "To publish one, repeat this command with --force and an option like this";
+            let line = option("--publish-column", &path(table, column));
+            note = note.step(Step::shell_line(instruction, line).manual()).caveat(format!(
+                "Once you have edited the file, move the name from {EXCLUDE_LIST} to {} instead.",
+                ColumnMismatch::ACCEPT_LIST
+            ));
+        }
+        Some(note.see("docs/hide-columns.md"))
     }
 }
 
