@@ -12,8 +12,8 @@ const WORDS: &str =
 /// Each first part counts if one of its second parts follows, with or without a separator.
 const PAIRS: [(&str, &str); 6] = [
     (
-        "api access private priv auth session signing encryption encrypted crypto master license ssh app client \
-         consumer shared hmac webhook activation reset recovery hashed account stream",
+        "api access private priv auth session sessions signing encryption encrypted crypto master license ssh app client \
+         consumer shared hmac webhook activation reset recovery hashed account stream confirmation verification",
         "key",
     ),
     (
@@ -41,6 +41,13 @@ pub(super) fn suggests_credential(table: &str, column: &Column) -> bool {
     let Some(last) = parts.last() else {
         return false;
     };
+    // Whoever has a session's id has the session, unless that is only a surrogate number.
+    let is_session = parts.concat().ends_with("sessionid")
+        || (is_listed("id sid", &parts.concat())
+            && is_listed("session sessions", &table.to_lowercase()));
+    if is_session {
+        return !INTEGER_TYPES.contains(&column.type_oid);
+    }
     // A count of tokens, or a surrogate key.
     let is_number = INTEGER_TYPES.contains(&column.type_oid)
         && (last == "key" || parts.iter().any(|word| word == "tokens"));
@@ -117,6 +124,13 @@ mod tests {
             assert!(suggests("users", name, TEXT), "{name}");
         }
         assert!(suggests("users", "pin", 23));
+        for name in ["session_id", "sessionId", "id", "sid", "key"] {
+            assert!(
+                suggests("sessions", name, TEXT) && !suggests("sessions", name, 20),
+                "{name}"
+            );
+        }
+        assert!(suggests("account_emailconfirmation", "key", TEXT));
         assert!(suggests("api_keys", "value", TEXT) && suggests("authtoken_token", "key", TEXT));
     }
 
