@@ -117,6 +117,14 @@ fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
         .says(&["    key: ", &lines[0], &lines[1]]);
     assert_eq!(outbox.json(&shown, 0)["records"][0]["value"], value);
 
+    outbox.scene.sql(
+        "alter table outbox alter created_at type timestamp using created_at at time zone 'UTC'",
+    );
+    assert_eq!(
+        locate(&outbox, &[], "--id", &first)[0]["times"],
+        json!({"written, if its column is in UTC": time})
+    );
+
     outbox.scene.sql("delete from outbox");
     let without_row = locate(&outbox, &[], "--id", &first);
     assert_eq!(without_row.len(), 1);

@@ -54,6 +54,8 @@ pub(crate) struct LocatedEvent {
     /// The event type in the event's outbox row.
     row_type: Option<String>,
     row_time_us: Option<i64>,
+    /// That time is of a column without a time zone.
+    is_time_local: bool,
     /// The fingerprints of the record to which the event's row is routed.
     fingerprints: Vec<Fingerprint>,
 }
@@ -69,6 +71,7 @@ impl LocatedEvent {
             stopped_by: None,
             row_type: None,
             row_time_us: None,
+            is_time_local: false,
             fingerprints: Vec::new(),
         }
     }
@@ -99,7 +102,13 @@ impl LocatedEvent {
         let has_processing_time =
             connector.routing.record_time == RecordTime::Processing && !has_time_column;
         let mut times = Vec::new();
-        times.extend(self.row_time_us.map(|us| ("written", us / 1000)));
+        // The application or its session has chosen the zone, and nothing records which.
+        let written = if self.is_time_local {
+            "written, if its column is in UTC"
+        } else {
+            "written"
+        };
+        times.extend(self.row_time_us.map(|us| (written, us / 1000)));
         let first = self
             .records
             .iter()
@@ -198,6 +207,8 @@ impl<'a> Locator<'a> {
                 has_row: true,
                 row_type: types[row.table].get(id).cloned(),
                 row_time_us: written_us(row),
+                is_time_local: row.order.time_us.is_some()
+                    && self.comparison.tables[row.table].columns.time_is_local,
                 stopped_by: None,
                 fingerprints,
                 topic: row
