@@ -585,7 +585,8 @@ impl Queue {
         ended.view.cause_parts = cause.map(Diagnostic::redacted);
         let was_deferred = job.wanted == Wanted::All && self.known.end_deferral(job.oid);
         // Other rows do not make up for those that a failure has left out.
-        if is_whole && self.known.is_marked(job.oid) {
+        let has_kept_values = self.known.doubts.kept_values.contains(&job.oid);
+        if is_whole && (self.known.is_marked(job.oid) || has_kept_values) {
             self.known.complete_snapshot(job.oid);
             self.mark_changes += 1;
         } else if was_deferred {

@@ -120,6 +120,7 @@ impl IncrementalSnapshots {
         strategy(&self.connector) == MigrationStrategy::Snapshot
             && count.is_none_or(|count| *count < MAX_REPAIRS)
             && !self.queue.known.has_mark(oid, MarkKind::StaleValues)
+            && !self.queue.known.doubts.kept_values.contains(&oid)
             && self.obstacle(table).is_none()
     }
 

@@ -5,7 +5,7 @@
 //! cause one too.
 //!
 //! A difference that consumers are meant to keep would be found again after each such maintenance. It is therefore
-//! remembered until a comparison has ruled it out.
+//! remembered until a comparison has ruled it out, or a whole snapshot has replaced the values.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(crate) struct Doubts {
     pub(crate) newly_marked: BTreeSet<u32>,
     /// Their topics may have keys without a row, because a truncate was streamed or that warning was dismissed.
     pub(crate) kept_rows: BTreeSet<u32>,
-    /// A warning of stale values or missing rows was dismissed.
+    /// A warning of stale values or missing rows was dismissed, so no automatic repair may publish them.
     pub(crate) kept_values: BTreeSet<u32>,
     /// The wall clock time at which all tables get a doubt because of a takeover.
     pub(crate) takeover_due_ms: Option<i64>,

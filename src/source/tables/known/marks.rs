@@ -171,6 +171,7 @@ impl KnownTables {
     }
 
     pub(crate) fn complete_snapshot(&mut self, oid: u32) {
+        self.doubts.kept_values.remove(&oid);
         let Some(mark) = self.mark_mut(oid).filter(|it| it.has_snapshot_begun) else {
             return;
         };
