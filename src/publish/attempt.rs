@@ -100,7 +100,12 @@ fn extend_sender_timeout(
         silence.as_millis()
     );
     if learned.silent_at.replace(learned.stored) != Some(learned.stored) {
-        return failure.detail(format!("Before that, {cause}."));
+        let failure = failure.detail(format!("Before that, {cause}."));
+        // Postgres has released the slot, whether or not a standby has taken it since.
+        return match failure.code() {
+            LogCode::SlotInUse => failure.coded(LogCode::SlotTimedOut),
+            _ => failure,
+        };
     }
     let timeout = silence.saturating_mul(3);
     Arc::make_mut(&mut context.configured).wal_sender_timeout = Some(timeout);
@@ -110,7 +115,7 @@ fn extend_sender_timeout(
              host. Set the property to keep that value.",
             timeout.as_millis()
         ))
-        .coded(LogCode::PostgresUnreachable)
+        .coded(LogCode::SlotTimedOut)
 }
 
 /// Turns the failure into a restart if the batching transport has met an incompatible broker. That can

@@ -160,6 +160,8 @@ log_codes! {
     SlotAdvanced = "slot_advanced", "troubleshooting.md#gaps-exit-code-3";
     /// Another process holds the slot, or may have taken it.
     SlotInUse = "slot_in_use", "high-availability.md#standby-processes";
+    /// Postgres has closed the replication connection during a long conversion, or a pause of the process.
+    SlotTimedOut = "slot_timed_out", "postgres-reference.md#timeouts";
     /// Another connector uses the same slot.
     SlotShared = "slot_shared", "troubleshooting.md#postgres-errors";
     /// A standby cannot verify that the slot's holder is the same connector.

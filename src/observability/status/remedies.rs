@@ -46,6 +46,7 @@ pub(crate) fn corrective_action(code: LogCode) -> Option<&'static str> {
         LogCode::PostgresTlsFailed => "check the TLS mode and the certificates for postgres",
         LogCode::PostgresTooManyConnections => "raise the connection limit that the error names",
         LogCode::SlotLimitReached => "raise max_replication_slots and restart postgres",
+        LogCode::SlotTimedOut => "if this recurs, raise slot.wal.sender.timeout.ms",
         LogCode::RegistryUnreachable => "check the schema registry and the network",
         LogCode::RegistryAccessDenied => "check the converter's credentials and their permissions",
         _ => return None,

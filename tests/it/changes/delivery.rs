@@ -299,6 +299,11 @@ fn a_conversion_that_outlasts_the_sender_timeout_makes_progress() {
     walpost.wait_streaming();
     scene.sql("insert into orders select 1, 'a', array_agg(n) from generate_series(1, 600000) n");
     walpost.wait_log("until it is restarted");
+    let log = walpost.log();
+    assert!(
+        log.contains("slot_timed_out") && !log.contains("slot_in_use"),
+        "{log}"
+    );
     tail(&scene, "orders").at_least(1);
     walpost.stop();
 }

@@ -12,6 +12,7 @@ macro_rules! outage {
             "shutdown_incomplete",
             // The next attempt finds what the last one has left.
             "slot_in_use",
+            "slot_timed_out",
             "slot_holder_unknown",
             "standby_unfenced",
             "snapshot_repeated",
