@@ -54,8 +54,8 @@ use std::sync::Arc;
 pub(crate) use bound::KeyAndRoute;
 pub(crate) use changes::{
     ChangeRecords, KeyFlaw, KeyOverlap, KeyPart, Op, RecordKey, SOURCE_VERSION, ValueLayout,
-    delete_refusal, hides_any_column, may_supply_keys, record_shape, replaces_keys, shares_keys,
-    unknown_columns,
+    delete_refusal, hides_any_column, may_supply_keys, record_shape, replaces_keys, row_refusal,
+    shares_keys, unknown_columns,
 };
 pub(crate) use columns::UnchangedToast;
 #[cfg(feature = "fuzzing")]

@@ -21,7 +21,7 @@ use crate::common::xid::Xid;
 use crate::observability::{ConcernKind, SnapshotPhase};
 use crate::offset::{HiddenNames, PossibleLoss};
 use crate::publish::possible_loss;
-use crate::records::{delete_refusal, shares_keys};
+use crate::records::{delete_refusal, row_refusal, shares_keys};
 use crate::source::incremental::{
     Answer, ChunkReader, Command, Plan, Wanted, Window, is_transient,
 };
@@ -286,7 +286,13 @@ impl IncrementalSnapshots {
                 "another table now shares its topic and its keys; name the keys again".to_owned(),
             );
         }
-        delete_refusal(&self.connector, plan, &plan.unrelated(tables))
+        // An automatic repair publishes no delete.
+        let refusal = if job.follows_migration {
+            row_refusal
+        } else {
+            delete_refusal
+        };
+        refusal(&self.connector, plan, &plan.unrelated(tables))
     }
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {

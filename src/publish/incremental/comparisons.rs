@@ -50,6 +50,8 @@ const MAX_TABLES: usize = 100;
 /// The delay doubles each time, so these take about 40 minutes.
 const MAX_RETRIES: u32 = 8;
 
+pub(super) const NOT_COMPARED: &str = "the table was not compared with its topic";
+
 pub(super) struct Comparisons {
     sessions: SessionFactory,
     control: Control,
@@ -222,8 +224,16 @@ impl IncrementalSnapshots {
         if compares(&self.connector) {
             row_counts.extend(captured.partitioned.iter().map(|root| (root.oid, 0)));
             for table in &captured.tables {
-                if table.chunk_key.is_ok() && table.row_count() <= max_rows {
+                let reason = if table.chunk_key.is_err() {
+                    "it has no usable key"
+                } else if table.row_count() > max_rows {
+                    "it has more rows than migration.snapshot.max.rows"
+                } else {
                     row_counts.insert(table.origin.oid, table.row_count());
+                    continue;
+                };
+                if self.queue.known.awaits_comparison(table.origin.oid) {
+                    info!(table = table.label, "{NOT_COMPARED}: {reason}");
                 }
             }
         }
@@ -303,10 +313,7 @@ impl IncrementalSnapshots {
                 for oid in oids {
                     let will_retry = is_transient && self.comparisons.retry(oid);
                     let table = labels.get(&oid).map(String::as_str);
-                    info!(
-                        table,
-                        will_retry, "the table was not compared with its topic: {failure}"
-                    );
+                    info!(table, will_retry, "{NOT_COMPARED}: {failure}");
                     if !will_retry {
                         self.end_comparison(oid);
                     }

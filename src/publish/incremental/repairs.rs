@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tracing::info;
 
 use super::IncrementalSnapshots;
-use super::comparisons::BETWEEN_COMPARISONS;
+use super::comparisons::{BETWEEN_COMPARISONS, NOT_COMPARED};
 use super::findings::log_finding;
 use super::jobs::Job;
 use super::queue::index_by_oid;
@@ -69,6 +69,9 @@ impl IncrementalSnapshots {
         mut findings: AutomaticFindings,
         captured: &CapturedTables,
     ) {
+        for (table, reason) in &findings.refusals {
+            info!(table, "{NOT_COMPARED}: {reason}");
+        }
         let checksums = captured.checksums();
         let tables = index_by_oid(&captured.tables);
         let mut ended = oids.clone();

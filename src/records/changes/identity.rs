@@ -25,6 +25,21 @@ pub(crate) fn delete_refusal(
     plan: &Plan,
     tables: &[CapturedTable],
 ) -> Option<String> {
+    row_refusal(connector, plan, tables).or_else(|| {
+        let mut builder = RecordBuilder::new(connector, "");
+        match builder.bind_resolved(&plan.relation, &plan.resolved) {
+            Ok(()) => probe_delete(&mut builder, &plan.relation).err(),
+            Err(failure) => Some(failure.to_string()),
+        }
+    })
+}
+
+/// Why a record of this table may not stand for exactly one row. Its deletes may be dropped.
+pub(crate) fn row_refusal(
+    connector: &SourceConnector,
+    plan: &Plan,
+    tables: &[CapturedTable],
+) -> Option<String> {
     let relation = &plan.relation;
     let topic = raw_topic(connector, &relation.schema, &relation.table);
     transform::possible_transforms(&connector.routing.transforms, topic)
@@ -149,7 +164,7 @@ pub(super) fn transform_refusal(transform: &Transform, key_columns: usize) -> Op
     Some(format!("the transform {} {effect}", transform.alias))
 }
 
-/// Looks at the bound table, and passes a delete through the chain.
+/// Looks at the key of the bound table.
 fn record_refusal(connector: &SourceConnector, plan: &Plan) -> Option<String> {
     let relation = &plan.relation;
     let mut builder = RecordBuilder::new(connector, "");
@@ -177,7 +192,7 @@ fn record_refusal(connector: &SourceConnector, plan: &Plan) -> Option<String> {
             "StringConverter can give different keys of several columns one text".to_owned(),
         );
     }
-    probe_delete(&mut builder, relation).err()
+    None
 }
 
 fn topic_refusal(

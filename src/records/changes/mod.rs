@@ -26,7 +26,7 @@ use smallvec::SmallVec;
 
 pub(crate) use envelope::VERSION as SOURCE_VERSION;
 pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, TableSchemas};
-pub(crate) use identity::{KeyOverlap, delete_refusal, shares_keys};
+pub(crate) use identity::{KeyOverlap, delete_refusal, row_refusal, shares_keys};
 pub(super) use key::with_record_key;
 pub(crate) use key::{may_supply_keys, replaces_keys};
 pub(crate) use key_rule::{KeyFlaw, RecordKey};

@@ -1,5 +1,6 @@
 //! The comparison that a running connector starts by itself. It differs from the command's only in its limits, and in
-//! that its repair has no deletes and replaces no record that could be another connector's.
+//! that its repair has no deletes and replaces no record that could be another connector's. It can
+//! therefore also judge the rows of a connector that drops deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub(crate) struct AutomaticFindings {
     /// By the OID of a table, the snapshots that publish its missing and stale rows. One of merged partitions has an
     /// empty list if only the others differ.
     pub(crate) repairs: BTreeMap<u32, Vec<(Wanted, Scan)>>,
+    /// The `schema.table` of each table that was not compared, and why.
+    pub(crate) refusals: Vec<(String, String)>,
 }
 
 impl Comparison<'_> {
@@ -32,10 +35,15 @@ impl Comparison<'_> {
         oids: BTreeSet<u32>,
         max_rows: u64,
     ) -> Result<AutomaticFindings, Failure> {
+        self.is_automatic = true;
         self.max_rows = max_rows;
         let report = self.compare(&Selection::Oids(oids)).await?;
         let mut repairs = BTreeMap::new();
-        for table in report.tables.values() {
+        let mut refusals = Vec::new();
+        for (label, table) in &report.tables {
+            if let Some(refusal) = &table.refusal {
+                refusals.push((label.clone(), refusal.message.to_string()));
+            }
             // The statistics may have understated the table.
             if table.count(|state| state != KeyStatus::Orphaned) <= max_rows {
                 repairs.extend(table.row_repairs());
@@ -47,6 +55,7 @@ impl Comparison<'_> {
         Ok(AutomaticFindings {
             results: report.results(),
             repairs,
+            refusals,
         })
     }
 

@@ -70,6 +70,8 @@ impl<'a> Image<'a> {
 /// Why an image has no record.
 pub(super) type Unpublished = String;
 
+pub(super) const DROPPED: &str = "skipped.operations or a transform drops them";
+
 pub(super) struct Encoder {
     pub(super) builder: RecordBuilder,
     relation: Arc<Relation>,
@@ -175,9 +177,7 @@ impl Encoder {
         };
         let Some((mut record, pending)) = last.map(|it| (it.record.into_owned(), it.pending))
         else {
-            return Ok(Err(
-                "skipped.operations or a transform drops them".to_owned()
-            ));
+            return Ok(Err(DROPPED.to_owned()));
         };
         if let Some(pending) = pending {
             match Box::pin(self.complete(&mut record, pending)).await {

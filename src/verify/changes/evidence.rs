@@ -56,7 +56,11 @@ impl TableReport {
     }
 
     fn leftover_rows(&self) -> Evidence {
-        self.evidence(&[KeyStatus::Orphaned], &[KeyStatus::Unordered])
+        if self.drops_deletes {
+            self.evidence(&[], &[KeyStatus::Orphaned, KeyStatus::Unordered])
+        } else {
+            self.evidence(&[KeyStatus::Orphaned], &[KeyStatus::Unordered])
+        }
     }
 
     fn old_keys(&self) -> Evidence {

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use super::cells::Hashes;
-use super::encoder::{Encoder, Image, value_text};
+use super::encoder::{DROPPED, Encoder, Image, value_text};
 use super::json::Members;
 use super::owner::OwnerMark;
 use super::scratch::Kind;
@@ -40,6 +40,8 @@ pub(super) struct Format {
     owner_mark: OwnerMark,
     /// Consumers expect placeholders. Otherwise a last record without its value is stale.
     may_omit_values: bool,
+    /// Consumers get no deletes, so they are meant to keep the keys without a row.
+    pub(super) drops_deletes: bool,
 }
 
 /// The texts of our own envelope without an old row. Its metadata is most of it, and need not be parsed.
@@ -88,6 +90,7 @@ impl Format {
         let nulls = probe_row(plan, None);
         let nulls = nulls.as_tuple();
         let mut records = Vec::new();
+        let mut drops_deletes = false;
         for (image, what) in [
             (Image::Read(nulls), "snapshot rows"),
             (Image::Inserted(nulls), "inserts"),
@@ -96,10 +99,13 @@ impl Format {
         ] {
             match encoder.encode(image).await? {
                 Ok(record) => records.push(record),
+                Err(cause) if cause == DROPPED && matches!(image, Image::Deleted(_)) => {
+                    drops_deletes = true
+                }
                 Err(cause) => return Ok(Err(format!("its {what} are not published: {cause}"))),
             }
         }
-        let Some(mut format) = Self::of_records(layout, &records) else {
+        let Some(mut format) = Self::of_records(layout, &records, drops_deletes) else {
             let cause = "after the transforms, its records do not show what became of a row";
             return Ok(Err(cause.to_owned()));
         };
@@ -131,7 +137,11 @@ impl Format {
     }
 
     /// `None` unless a read, an insert and an update have the same row, and a delete has none.
-    fn of_records(layout: ValueLayout, records: &[Record<'_>]) -> Option<Self> {
+    fn of_records(
+        layout: ValueLayout,
+        records: &[Record<'_>],
+        drops_deletes: bool,
+    ) -> Option<Self> {
         let mut format = Self {
             layout,
             fields: Vec::new(),
@@ -142,8 +152,9 @@ impl Format {
             usual: None,
             owner_mark: OwnerMark::None,
             may_omit_values: false,
+            drops_deletes,
         };
-        let (delete, others) = records.split_last()?;
+        let (others, deletes) = records.split_at(records.len() - usize::from(!drops_deletes));
         let fields_of = |record| match format.content(value_text(record))? {
             Content::Deleted => None,
             Content::Row(Members(mut members), _) => {
@@ -154,7 +165,9 @@ impl Format {
         let read = others.first()?;
         let fields = fields_of(read)?;
         let is_same = |record| fields_of(record).as_ref() == Some(&fields);
-        let is_delete = matches!(format.content(value_text(delete)), Some(Content::Deleted));
+        let is_delete = deletes
+            .iter()
+            .all(|delete| matches!(format.content(value_text(delete)), Some(Content::Deleted)));
         let has_one_key = records
             .iter()
             .all(|it| (&it.topic, &it.key) == (&read.topic, &read.key));

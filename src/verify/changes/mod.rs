@@ -106,6 +106,7 @@ pub(crate) struct Comparison<'w> {
     existing_rows_loss: Option<ExistingRowsLoss>,
     /// The marks that the offset had at the start.
     pub(crate) marked: Vec<MarkedTable>,
+    is_automatic: bool,
     /// Only the connector's own comparison has such a limit.
     max_rows: u64,
     waited: Mutex<Duration>,
@@ -146,6 +147,7 @@ impl<'w> Comparison<'w> {
             has_same_rules,
             marked: known.marked().into_values().collect(),
             existing_rows_loss: facts.stored_existing_rows_loss(),
+            is_automatic: false,
             max_rows: u64::MAX,
             waited: Mutex::default(),
             mark: facts.possible_losses.map(|mark| mark.id),
@@ -255,6 +257,7 @@ impl<'w> Comparison<'w> {
             outdated_topics,
             &facts.former_databases,
             self.registry_access,
+            self.is_automatic,
         );
         report.add_subjects(&scope, &captured, &inspection);
         let mut refuse = |label: &str, refusal: TableRefusal| {

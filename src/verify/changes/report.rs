@@ -112,6 +112,8 @@ pub(crate) struct TableReport {
     pub(crate) refusal: Option<TableRefusal>,
     /// Retention has removed records, and with them any sign of an orphaned key.
     pub(crate) has_lost_start: bool,
+    /// Consumers get no deletes, so they are meant to keep the orphaned keys.
+    pub(super) drops_deletes: bool,
     /// Why the topic need not have the rows from before the connector.
     pub(crate) without_snapshot: Option<String>,
     pub(crate) counts: BTreeMap<KeyStatus, u64>,

@@ -254,6 +254,7 @@ impl<'a, 'c> Round<'a, 'c> {
             let Some(report) = report else { continue };
             let starts = &extents[number].starts;
             report.has_lost_start = starts.values().any(|start| *start > 0);
+            report.drops_deletes = self.tables[number].format.drops_deletes;
             let orphans = &orphans[number];
             report.withdraw_orphans(suspected[number] - orphans.len() as u64);
             for orphan in orphans {

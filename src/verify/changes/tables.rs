@@ -5,7 +5,7 @@
 //! its value is neither JSON nor Avro; or if a transform flattens the envelope, drops fields from some records, or
 //! leaves no row or no sign of a delete. So is one that the publication lacks, that has a statement in
 //! `snapshot.select.statement.overrides` or a lost mask or filter, or that was altered, rewritten or truncated
-//! during each of three tries.
+//! during each of three tries. The connector's own comparison deletes nothing, so it accepts dropped deletes.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::common::log::LogCode;
 use crate::common::xid::Xid;
 use crate::config::{Converter, SourceConnector};
 use crate::postgres::Session;
-use crate::records::{ValueLayout, delete_refusal, fixed_change_topic, route_table};
+use crate::records::{ValueLayout, delete_refusal, fixed_change_topic, route_table, row_refusal};
 use crate::source::incremental::{Plan, PlanBasis, Wanted};
 use crate::source::tables::{
     CapturedTable, CapturedTables, ColumnDecisions, OutdatedTopics, snapshot_exclusion,
@@ -92,6 +92,7 @@ pub(super) struct Inspection<'c> {
     outdated: OutdatedTopics,
     former_databases: &'c [String],
     registry_access: RegistryAccess,
+    is_automatic: bool,
 }
 
 impl<'c> Inspection<'c> {
@@ -102,6 +103,7 @@ impl<'c> Inspection<'c> {
         outdated: OutdatedTopics,
         former_databases: &'c [String],
         registry_access: RegistryAccess,
+        is_automatic: bool,
     ) -> Self {
         Self {
             losses: captured.restrictions.losses(connector, listing),
@@ -112,6 +114,7 @@ impl<'c> Inspection<'c> {
             outdated,
             former_databases,
             registry_access,
+            is_automatic,
         }
     }
 
@@ -135,7 +138,9 @@ impl<'c> Inspection<'c> {
                 RefusalCause::NoKey,
                 no_key.reason.as_str(),
             ));
-        } else if !self.captured.has_all_changes {
+        } else if !self.captured.has_all_changes
+            && (!self.is_automatic || self.captured.widening_step.is_some())
+        {
             let message =
                 Diagnostic::new(LACKS_OPERATIONS).steps(self.captured.widening_step.clone());
             let cause = match self.captured.widening_step {
@@ -338,7 +343,12 @@ impl<'c> Inspection<'c> {
             &plan.relation,
             &mut plan.resolved,
         );
-        if let Some(cause) = delete_refusal(connector, &plan, others) {
+        let refusal = if self.is_automatic {
+            row_refusal
+        } else {
+            delete_refusal
+        };
+        if let Some(cause) = refusal(connector, &plan, others) {
             return Ok(Prepared::unsupported(cause));
         }
         let layout = match ValueLayout::of(connector, &plan.relation) {
