@@ -43,8 +43,9 @@ pub(crate) use status::health::{Health, readiness_summary};
 pub(crate) use status::lasting::{describe_incident, warn_of_loss};
 pub(crate) use status::marking::{MarkProgress, MarkingStatus};
 pub(crate) use status::marks::{
-    CHANGED_COLUMN_LIST, ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkStatus,
-    MarkedTable, RepairObstacle, UnusedPartitions, UnusedPartitionsStatus,
+    CHANGED_COLUMN_LIST, ComparisonVerdict, KEEP_EVENTS, LastComparison, MarkCause, MarkKind,
+    MarkStatus, MarkedTable, REPEATS_EVENTS, RepairObstacle, UnusedPartitions,
+    UnusedPartitionsStatus,
 };
 pub(crate) use status::problems::{Problem, ProblemKind, Severity};
 pub(crate) use status::proof::{

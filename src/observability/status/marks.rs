@@ -156,7 +156,17 @@ pub(crate) struct MarkedTable {
     /// Whether the table has the cause [`MarkCause::Returned`], and a column list in the publication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_column_list: bool,
+    /// Whether the topic does not mirror the table and lacks no event, so that a dismissal is the usual remedy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_event_log: bool,
 }
+
+/// The instruction of the dismissal for a topic that may be a log of events.
+pub(crate) const KEEP_EVENTS: &str = "To keep the earlier events as they were published";
+
+/// The caution against a snapshot of such a topic.
+pub(crate) const REPEATS_EVENTS: &str = "A snapshot sends every row again, in the order of the table's key. Consumers \
+    would process old events again, and could end in an older state.";
 
 /// Explains why a table with a column list seems to have left the publication for a time.
 pub(crate) const CHANGED_COLUMN_LIST: &str = "the likely cause is a changed column list, which loses no \
@@ -181,6 +191,7 @@ impl MarkedTable {
             awaits_comparison: false,
             no_repair: None,
             has_column_list: false,
+            is_event_log: false,
         }
     }
 

@@ -73,6 +73,8 @@ pub(super) struct Remedies {
     eligible: BTreeSet<u32>,
     /// The tables whose rows or records have no usable key.
     keyless: BTreeSet<u32>,
+    /// The marked tables whose topics may be logs of events.
+    event_logs: BTreeSet<u32>,
     /// The tables that have a column list in the publication.
     with_column_list: BTreeSet<u32>,
 }
@@ -181,6 +183,7 @@ impl IncrementalSnapshots {
         self.remedies.obstacles.clear();
         self.remedies.eligible.clear();
         self.remedies.keyless.clear();
+        self.remedies.event_logs.clear();
         let known = &self.queue.known;
         let is_automatic = strategy(&self.connector) == MigrationStrategy::Snapshot;
         // After a restart, only its snapshot is left of a repair.
@@ -196,6 +199,8 @@ impl IncrementalSnapshots {
             let oid = table.origin.oid;
             if table.chunk_key.is_err() || known.lacks_record_key(oid) {
                 self.remedies.keyless.insert(oid);
+            } else if known.is_outdated_log(&self.connector, table) {
+                self.remedies.event_logs.insert(oid);
             }
             let is_repaired = repaired.contains(&oid) && known.awaits_comparison(oid);
             if !is_automatic || !(known.has_mark(oid, MarkKind::StaleValues) || is_repaired) {
@@ -394,6 +399,8 @@ impl IncrementalSnapshots {
                     table.no_repair = Some(RepairObstacle::LostRule);
                 } else if self.remedies.keyless.contains(&oid) {
                     table.no_repair = Some(RepairObstacle::NoKey);
+                } else {
+                    table.is_event_log = self.remedies.event_logs.contains(&oid);
                 }
                 table.has_column_list = table.causes.contains(&MarkCause::Returned)
                     && self.remedies.with_column_list.contains(&oid);

@@ -12,6 +12,8 @@ pub(crate) struct Subject {
     /// Names in [`Report::tables`], which need not have all of them.
     pub(crate) entries: Vec<String>,
     pub(crate) snapshot: SnapshotEffect,
+    /// Its topic lacks no event, and a snapshot would repeat them.
+    pub(crate) is_event_log: bool,
     /// `None` for a root, and if the topic depends on the record.
     pub(crate) topic: Option<String>,
 }
@@ -53,6 +55,7 @@ impl Report {
                 let subject = Subject {
                     entries: vec![unit.label().to_owned()],
                     snapshot: inspection.snapshot_effect(table),
+                    is_event_log: inspection.is_event_log(table),
                     topic: inspection.fixed_topic(table),
                 };
                 self.subjects.insert(table.label.clone(), subject);
@@ -71,6 +74,7 @@ impl Report {
             let subject = Subject {
                 entries,
                 snapshot: SnapshotEffect::Unsuitable,
+                is_event_log: false,
                 topic: None,
             };
             self.subjects.insert(root.label.clone(), subject);

@@ -180,6 +180,10 @@ impl<'c> Inspection<'c> {
         overrides.contains_key(&table.selected_as) || overrides.contains_key(&table.label)
     }
 
+    pub(super) fn is_event_log(&self, table: &CapturedTable) -> bool {
+        self.outdated.event_logs.contains(&table.origin.oid)
+    }
+
     pub(super) fn snapshot_effect(&self, table: &CapturedTable) -> SnapshotEffect {
         if table.is_outbox
             || table.chunk_key.is_err()

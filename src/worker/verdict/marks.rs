@@ -6,8 +6,8 @@ use crate::common::diagnostic::Step;
 use crate::common::log::LogCode;
 use crate::config::table_expression;
 use crate::observability::{
-    ComparisonVerdict, LastComparison, MarkCause, MarkKind, MarkedTable, Problem, RepairObstacle,
-    Severity,
+    ComparisonVerdict, KEEP_EVENTS, LastComparison, MarkCause, MarkKind, MarkedTable, Problem,
+    REPEATS_EVENTS, RepairObstacle, Severity,
 };
 
 /// The maximum number of differing tables that a status message names. Further tables are only
@@ -37,22 +37,20 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
     let (rekeyed, marked): (Vec<_>, Vec<_>) = marked
         .into_iter()
         .partition(|table| needs_only_snapshot(table));
+    let (logs, marked): (Vec<_>, Vec<_>) = marked.into_iter().partition(|table| table.is_event_log);
     let mut notes = Vec::new();
     if let Some(note) = note(&rekeyed, "") {
-        let expressions: Vec<_> = rekeyed
-            .iter()
-            .map(|table| table_expression(&table.table))
-            .collect();
-        let mut words = vec!["snapshot", "--wait"];
-        words.extend(
-            expressions
-                .iter()
-                .flat_map(|table| ["--table", table.as_str()]),
-        );
-        notes.push(note.with_caveat(AFTER_OLD_KEYS).step(Step::walpost(
+        notes.push(note.with_caveat(AFTER_OLD_KEYS).step(step_for(
             "Once all consumers have caught up, take the snapshot",
-            &words,
+            &["snapshot", "--wait"],
+            &rekeyed,
         )));
+    }
+    if let Some(note) = note(&logs, "") {
+        let instruction = format!("{KEEP_EVENTS}, clear this");
+        let caveat = format!("The alternative is walpost snapshot with --table. {REPEATS_EVENTS}");
+        let dismissal = step_for(&instruction, &["verify", "--dismiss"], &logs).manual();
+        notes.push(note.with_caveat(&caveat).step(dismissal));
     }
     for obstacle in [
         Some(RepairObstacle::LostRule),
@@ -83,6 +81,18 @@ pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
         notes.push(note.step(Step::walpost(instruction, &["verify", "--dismiss"]).manual()));
     }
     notes
+}
+
+/// Returns the `command` with a `--table` for each of the `marked` tables.
+fn step_for(instruction: &str, command: &[&str], marked: &[&MarkedTable]) -> Step {
+    let expressions = Vec::from_iter(marked.iter().map(|table| table_expression(&table.table)));
+    let mut words = command.to_vec();
+    words.extend(
+        expressions
+            .iter()
+            .flat_map(|table| ["--table", table.as_str()]),
+    );
+    Step::walpost(instruction, &words)
 }
 
 /// Whether an automatic snapshot or repair is due or running, and ends all causes of the table's mark. A
@@ -157,11 +167,11 @@ fn repair_caveat(marked: &[&MarkedTable]) -> String {
 /// The command names up to [`NAMED_TABLES`] tables, so that it skips those whose differences an operator
 /// has dismissed.
 fn repair_step(marked: &[&MarkedTable]) -> Step {
-    let expressions = Vec::from_iter(marked.iter().map(|it| table_expression(&it.table)));
-    let mut words = vec!["verify", "--repair"];
-    if marked.len() <= NAMED_TABLES {
-        words.extend(expressions.iter().flat_map(|it| ["--table", it.as_str()]));
-    }
+    let named = if marked.len() <= NAMED_TABLES {
+        marked
+    } else {
+        &[]
+    };
     let instruction = if marked
         .iter()
         .any(|table| table.awaits_snapshot || table.awaits_comparison)
@@ -170,7 +180,7 @@ fn repair_step(marked: &[&MarkedTable]) -> Step {
     } else {
         "Hide any new column that is secret. Then run the repair, and follow its output"
     };
-    Step::walpost(instruction, &words)
+    step_for(instruction, &["verify", "--repair"], named)
 }
 
 /// Describes the last `walpost verify` of change events, in a sentence without a final period.

@@ -12,10 +12,10 @@ use crate::common::text::counted;
 use crate::common::url::{split_credentials, split_scheme};
 use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 use crate::config::{Config, SourceConnector, printable, table_expression};
-use crate::observability::{MarkKind, MarkedTable};
+use crate::observability::{KEEP_EVENTS, MarkKind, MarkedTable, REPEATS_EVENTS};
 use crate::records::null_defaults;
 use crate::verify::changes::{
-    KeyStatus, RefusalCause, Report, SnapshotEffect, TableReport, Verdict,
+    KeyStatus, RefusalCause, Report, SnapshotEffect, Subject, TableReport, Verdict,
 };
 
 const SHARED_TOPIC: &str = "some records could be another connector's, and a repair or a tombstone would then \
@@ -381,7 +381,7 @@ impl Advice<'_> {
                 .iter()
                 .any(|table| table.count(KeyStatus::is_difference) > 0 || !table.repair.is_empty());
             if !needs_repair && !marked.awaits_snapshot && !marked.has(MarkKind::DeletedRows) {
-                self.mark(marked, &found, subject.snapshot, out);
+                self.mark(marked, &found, subject, out);
             }
         }
     }
@@ -390,7 +390,7 @@ impl Advice<'_> {
         &self,
         marked: &MarkedTable,
         found: &[&TableReport],
-        snapshot: SnapshotEffect,
+        subject: &Subject,
         out: &mut Printout,
     ) {
         out.paragraph(&format!(
@@ -399,6 +399,20 @@ impl Advice<'_> {
             marked.explanation()
         ));
         let selection = [table_expression(&marked.table)];
+        if subject.is_event_log && found.iter().any(|table| table.refusal.is_some()) {
+            out.alternative(&self.verify(KEEP_EVENTS, &selection, &["--dismiss"]));
+            if marked.has(MarkKind::StaleValues)
+                && matches!(subject.snapshot, SnapshotEffect::Harmless)
+            {
+                out.paragraph(REPEATS_EVENTS);
+                out.alternative(&self.snapshot(
+                    "Only if consumers can bear that",
+                    &marked.table,
+                    &["--wait"],
+                ));
+            }
+            return;
+        }
         if found.iter().all(|table| table.limits().is_empty()) {
             let purpose = "It has changed since the comparison began. To compare it again";
             return out.step(self.verify(purpose, &selection, &[]));
@@ -419,7 +433,7 @@ impl Advice<'_> {
             && !marked.has(MarkKind::OldKeys)
             && found.iter().copied().any(cannot_prove_values)
         {
-            match snapshot {
+            match subject.snapshot {
                 SnapshotEffect::Harmless => {
                     out.step(self.snapshot("To publish its rows again", &marked.table, &["--wait"]));
                 }

@@ -131,6 +131,8 @@ pub(crate) struct OutdatedTopics {
     pub(crate) with_old_keys: BTreeSet<u32>,
     /// They may have missed inserts or updates.
     pub(crate) lacking_rows: BTreeSet<u32>,
+    /// See [`KnownTables::is_outdated_log`].
+    pub(crate) event_logs: BTreeSet<u32>,
 }
 
 /// Includes the changes in `captured` that the running connector has not noticed yet.
@@ -157,6 +159,12 @@ pub(crate) fn outdated_topics(
             .filter(|oid| known.has_mark(*oid, MarkKind::OldKeys))
             .collect(),
         lacking_rows: oids.filter(|oid| known.may_lack_rows(*oid)).collect(),
+        event_logs: captured
+            .tables
+            .iter()
+            .filter(|table| known.is_outdated_log(connector, table))
+            .map(|table| table.origin.oid)
+            .collect(),
     }
 }
 

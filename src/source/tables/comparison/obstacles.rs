@@ -107,6 +107,23 @@ impl KnownTables {
         }
     }
 
+    /// Whether `table` is marked although its topic lacks no event, and may be a log of events. No comparison can
+    /// clear that mark, and a snapshot would repeat the events.
+    pub(crate) fn is_outdated_log(
+        &self,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> bool {
+        let oid = table.origin.oid;
+        self.is_marked(oid)
+            && self.causes(oid).all(|cause| match cause {
+                MarkCause::RowsUnsent => false,
+                MarkCause::Truncated => true,
+                _ => cause.kind() == MarkKind::StaleValues,
+            })
+            && self.mirror_flaw(connector, table).is_some()
+    }
+
     /// Whether a router gives `table` the topic of another table, and no field of the key tells them apart. The
     /// partitions of one table count as that table.
     fn shares_keys(&self, table: &CapturedTable) -> bool {
