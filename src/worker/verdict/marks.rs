@@ -29,7 +29,13 @@ const AFTER_OLD_KEYS: &str = "A consumer that has read an old key's tombstone af
 
 /// Returns the problems for the tables that may differ from their topics. Tables that cannot be
 /// repaired yet are reported separately, so that the repair command works for the others.
-pub(super) fn notes(marked: &[MarkedTable]) -> Vec<Problem> {
+pub(super) fn notes(marked: &[MarkedTable], is_listing_tables: bool) -> Vec<Problem> {
+    // Only a stream's first listing of the catalog decides which tables get an automatic snapshot.
+    if is_listing_tables {
+        let remedy = "Wait until walpost has read the catalog. The status then shows whether it corrects this by itself.";
+        let note = note(&Vec::from_iter(marked), remedy);
+        return Vec::from_iter(note.map(|note| note.at(Severity::Waiting)));
+    }
     let (unknown, marked): (Vec<_>, Vec<_>) = marked
         .iter()
         .filter(|table| !is_corrected_automatically(table))

@@ -97,7 +97,10 @@ pub(super) fn notes(seen: &ObservedConnector) -> Vec<Problem> {
     notes.extend(figures.source.marking.as_ref().and_then(marking));
     let changes = &figures.change_events;
     notes.extend(changes.incremental_snapshots.iter().filter_map(snapshot));
-    notes.extend(marks::notes(&changes.marks.marked_tables));
+    notes.extend(marks::notes(
+        &changes.marks.marked_tables,
+        changes.is_listing_tables,
+    ));
     notes.extend(delays(figures, reported));
     notes.extend(paused);
     if notes.is_empty() {
