@@ -4,11 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Site;
 use super::automatic::{by_default, wait_compared};
-use super::marks::marks;
+use super::marks::{marks, post, wait_snapshots};
 use crate::changes::incremental::assert_fold_is_table;
-use crate::changes::{connector, scene, summary, tail, topic};
+use crate::changes::{ORDERS, connector, scene, summary, tail, topic};
+use crate::support::advice::{Step, paste};
 use crate::support::connector::write_files;
-use crate::support::{Walpost, consumer, wait};
+use crate::support::kafka::{Options, Secure};
+use crate::support::tls::Authority;
+use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
 
 const VOLATILE: &str = "add token text default md5(random()::text)";
 const TAKEOVER: &str = "the former process has not stopped cleanly";
@@ -88,6 +91,8 @@ fn a_pending_comparison_outlasts_a_crash_and_obeys_the_strategy_and_the_limits()
     assert_eq!(wait_compared(&mut site), ["hiding rows_differ"]);
     assert_fold_is_table(&mut site.scene, "orders");
     site.walpost.wait_log("over ten times as many records");
+    site.walpost
+        .wait_log("not compared with its topic: it has more rows");
     assert_eq!(records(&site, "big"), "r1 r2 r3");
     assert_eq!(records(&site, "hiding"), "r1");
 
@@ -99,6 +104,145 @@ fn a_pending_comparison_outlasts_a_crash_and_obeys_the_strategy_and_the_limits()
         ["hiding rows_differ", "reported rows_differ"]
     );
     assert_eq!(records(&site, "reported"), "r1");
+}
+
+#[test]
+fn a_dismissed_difference_is_published_only_by_a_requested_snapshot() {
+    let mut site = Site::new(
+        "dismissed",
+        "insert into orders values (1, 'a')",
+        by_default,
+    );
+    site.scene
+        .sql("alter table orders drop constraint orders_pkey, add primary key (id, note)");
+    assert!(wait_compared(&mut site)[0].contains("key_changed"));
+    site.verify(&["--dismiss", "--table", "public.orders"])
+        .expect(0);
+    site.scene.sql("vacuum full orders");
+    assert!(wait_compared(&mut site).is_empty());
+    assert_eq!(tail(&site.scene, "orders").complete().len(), 1);
+
+    let tables = serde_json::json!({ "tables": ["public.orders"] });
+    assert_eq!(post(&mut site, "snapshots", &tables), 202);
+    wait_snapshots(&mut site);
+    site.scene.sql(&fill_column("orders"));
+    assert!(wait_compared(&mut site).is_empty());
+    assert_eq!(tail(&site.scene, "orders").complete().len(), 3);
+}
+
+#[test]
+fn the_advice_for_a_log_of_events_is_to_keep_it() {
+    let mut site = Site::new("log", "insert into orders values (1, 'a')", |connector| {
+        by_default(connector).set("skipped.operations", "u,d,t")
+    });
+    site.scene
+        .sql("alter table orders add created_at timestamptz default now()");
+    assert_eq!(wait_compared(&mut site), ["orders column_added"]);
+    let repair = site
+        .verify(&["--repair"])
+        .expect(2)
+        .says(&["A snapshot sends every row again"]);
+    let printed = Step::printed_in(&repair.stdout);
+    assert!(printed[0].text.contains("--dismiss"), "{printed:?}");
+    site.walpost
+        .wait_log("not compared with its topic: its updates are not published");
+
+    let status = site.walpost.get("/status").json();
+    let steps = Step::listed_in(&status["verdict"]["connectors"][0]["problems"][0]);
+    assert!(steps[0].text.contains("--dismiss"), "{steps:?}");
+    paste(&steps[0].text, site.walpost.port()).expect(0);
+    assert!(marks(&mut site).is_empty());
+    assert_eq!(records(&site, "orders"), "r1");
+}
+
+#[test]
+fn a_connector_that_drops_deletes_gets_its_rows_repaired_and_keeps_its_deleted_keys() {
+    let unwrapping = [
+        ("transforms", "unwrap"),
+        ("transforms.unwrap.type", "ExtractNewRecordState"),
+        ("transforms.unwrap.delete.tombstone.handling.mode", "drop"),
+    ];
+    for settings in [&[("skipped.operations", "d,t")][..], &unwrapping] {
+        let create = "insert into orders values (1, 'a'), (2, 'b')";
+        let mut site = Site::new("undeleted", create, |mut connector| {
+            for (name, value) in settings {
+                connector = connector.set(name, value);
+            }
+            by_default(connector)
+        });
+        marks(&mut site);
+        site.deliver(&format!(
+            "delete from orders where id = 2; {}",
+            fill_column("orders")
+        ));
+        assert!(wait_compared(&mut site).is_empty());
+        let records = tail(&site.scene, "orders").complete().to_vec();
+        assert_eq!(records.len(), 3, "{settings:?}");
+        assert!(records[2].value_text().contains("token"));
+    }
+}
+
+#[test]
+fn an_unpublished_truncate_is_reported_and_a_restart_asks_for_no_repair() {
+    let create = "insert into orders values (1, 'a');
+        create publication partial for all tables with (publish = 'insert, update, delete')";
+    let mut site = Site::new("unpublished", create, |connector| {
+        by_default(connector)
+            .set("publication.name", "partial")
+            .set("publication.autocreate.mode", "disabled")
+    });
+    site.scene.sql("alter table orders add n int default 1");
+    assert_eq!(marks(&mut site), ["orders column_added"]);
+    site.walpost.stop();
+    site.walpost = site.walpost.again().allowing_any_warning();
+    wait::until("the snapshot is complete", wait::SOON, || {
+        let status = site.walpost.get("/status").body;
+        assert!(!status.contains("--repair"), "{status}");
+        site.walpost
+            .log()
+            .contains("incremental snapshot completed")
+    });
+
+    site.scene.sql("truncate orders");
+    assert_eq!(wait_compared(&mut site), ["orders orphans_found"]);
+    site.walpost.wait_code("rows_changed_without_events");
+}
+
+#[test]
+fn a_topic_that_may_not_be_read_raises_no_alarm() {
+    const PASSWORD: &str = "planted-user-password";
+    let authority = Authority::new();
+    let kafka = Kafka::start(&Options {
+        secure: Some(Secure {
+            protocol: "SASL_SSL",
+            authority: &authority,
+            client_certificates: false,
+        }),
+        acls: true,
+        users: &[("writer", PASSWORD)],
+        ..Options::default()
+    });
+    for rights in [
+        "--topic * --operation Write --operation Create --operation DescribeConfigs",
+        "--topic offsets --operation Read",
+    ] {
+        kafka.allow_users(&["writer"], &Vec::from_iter(rights.split(' ')));
+    }
+    let mut scene = Scene::bare("unread", Postgres::shared(), kafka);
+    scene.sql(&format!("{ORDERS}; insert into orders values (1, 'a')"));
+    scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
+    let worker = scene
+        .worker()
+        .over_tls("SASL_SSL", &scene.kafka.secure_bootstrap(), &authority)
+        .sasl("PLAIN", "writer", PASSWORD)
+        .set("offset.storage.topic", "offsets");
+    let connector = connector(&scene);
+    let mut site = Site::start(scene, worker, connector);
+    marks(&mut site);
+    site.scene.sql("vacuum full orders");
+    assert!(wait_compared(&mut site).is_empty());
+    site.walpost.wait_log("the table was not compared");
+    assert_eq!(site.walpost.complaints(), Vec::<String>::new());
 }
 
 #[test]
