@@ -247,6 +247,12 @@ impl<'a> Deployment<'a> {
         if topics.is_empty() {
             return Vec::new();
         }
+        // `init` asks for compaction alone, and Kafka lets no record of such a topic expire.
+        if self.plan.tables == Tables::ChangeEvents {
+            for topic in &topics {
+                self.kafka.set_topic(topic, &[("cleanup.policy", "delete")]);
+            }
+        }
         // A partition's records are read in their order, so these are the oldest of each.
         let mut records = Tail::new(&self.kafka.bootstrap(), &topics).drain_to_end();
         if random.bool() {
