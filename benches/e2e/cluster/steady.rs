@@ -12,7 +12,7 @@ use super::results::Bound::AtMost;
 use super::results::{BASELINE, BATCHING, DEBEZIUM, Results, WALPOST};
 use super::turns::{Contender, Turn, round, walposts};
 use crate::harness::backlog::{Delivery, Setup, Stage};
-use crate::harness::options::{Options, SteadyOptions, Step};
+use crate::harness::options::{Options, Step};
 use crate::harness::workload::PLAIN;
 use crate::harness::{audit, report};
 use crate::latency::{self, Latency, Pace};
@@ -92,17 +92,17 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
         };
         run_walpost(stage, turn, cell, steady.warm_up / 5, &mut BTreeMap::new());
     }
-    for number in 0..steady.rounds {
+    for number in 0..options.rounds {
         for &partitions in &selection.partitions {
             let rates = &selection.rates;
             for turn in round(&selection.contenders, number) {
                 if turn.contender == Contender::Debezium {
-                    run_debezium(stage, steady, &mut debezium, partitions, rates, &mut cells);
+                    run_debezium(stage, options, &mut debezium, partitions, rates, &mut cells);
                     continue;
                 }
                 for &rate in rates {
                     let cell = Cell { partitions, rate };
-                    run_walpost(stage, turn, cell, steady.time, &mut cells);
+                    run_walpost(stage, turn, cell, options.latency_time, &mut cells);
                 }
             }
         }
@@ -121,7 +121,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
 /// One connector serves all rates, because the JVM compiles code again for each new one.
 fn run_debezium(
     stage: &Stage,
-    options: &SteadyOptions,
+    options: &Options,
     debezium: &mut Debezium<'_>,
     partitions: i32,
     rates: &[u64],
@@ -134,12 +134,12 @@ fn run_debezium(
     let warm_up = if debezium.is_running(Delivery::AtLeastOnce) {
         CONNECTOR_WARM_UP
     } else {
-        options.warm_up
+        options.steady.warm_up
     };
     debezium.run(Delivery::AtLeastOnce, files, |pid| {
         pipeline.load(pid, HIGHEST_TARGET_RATE, warm_up);
         for &rate in rates {
-            let period = pipeline.load(pid, rate, options.time);
+            let period = pipeline.load(pid, rate, options.latency_time);
             period.record(cells, Cell { partitions, rate }, DEBEZIUM, &[]);
         }
     });

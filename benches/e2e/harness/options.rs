@@ -73,12 +73,10 @@ impl Step {
     }
 }
 
-/// The options of `steady`. It has many cells, so its defaults differ from those of the other parts.
+/// The options of `steady`.
 pub(crate) struct SteadyOptions {
     /// The rates, partition counts and transports to run.
     pub(crate) words: Vec<String>,
-    pub(crate) rounds: usize,
-    pub(crate) time: Duration,
     pub(crate) warm_up: Duration,
 }
 
@@ -145,8 +143,6 @@ impl Options {
             warm_up: Duration::from_secs(number("BENCH_WARM_UP_SECONDS").unwrap_or(30)),
             steady: SteadyOptions {
                 words: list("BENCH_STEADY"),
-                rounds: usize::try_from(number("BENCH_ROUNDS").unwrap_or(1).max(1)).unwrap(),
-                time: Duration::from_secs(number("BENCH_LATENCY_SECONDS").unwrap_or(5)),
                 warm_up: Duration::from_secs(number("BENCH_WARM_UP_SECONDS").unwrap_or(75)),
             },
             cluster_rows: list("BENCH_CLUSTER"),
