@@ -26,6 +26,7 @@ mod batching;
 mod client;
 mod dispatcher;
 mod ledger;
+mod load;
 mod topics;
 mod transaction;
 
@@ -44,11 +45,12 @@ use batch_size::Suspects;
 pub(crate) use batching::check_responses;
 use client::Client;
 use client::choice::TransportChoice;
-pub(crate) use client::choice::{probe_transport, probe_transport_at_start};
+pub(crate) use client::choice::{probe_auto_transport, probe_transport, probe_transport_at_start};
 pub(crate) use client::transport::validate_transport;
 use dispatcher::queued::Tracking;
 use dispatcher::{Dispatcher, Urgency};
 pub(crate) use ledger::TopicProbe;
+pub(crate) use load::{LOAD_SAMPLES, LoadMeter, LoadSample, librdkafka_limit};
 use topics::Topics;
 pub(crate) use topics::creation_group;
 pub(crate) use topics::limits::RecordLimits;
@@ -222,6 +224,10 @@ impl Producer {
 
     pub(crate) fn end_offsets(&self) -> crate::kafka::WrittenEnds {
         self.dispatcher.ends.clone()
+    }
+
+    pub(crate) fn load_meter(&self) -> LoadMeter {
+        Arc::clone(&self.dispatcher.load)
     }
 
     /// Whether another record may be enqueued.

@@ -14,7 +14,7 @@ use crate::kafka::{
     Inspector, KeyPartitioner, Leaders, RequestError, TransportKind, TransportMode, spawn_detached,
 };
 use crate::postgres::Session;
-use crate::producer::{BatchSize, probe_transport, producer_options};
+use crate::producer::{BatchSize, probe_auto_transport, producer_options};
 use crate::publish::check::broker::{check_creation_allowed, settings, topic_creation_warning};
 use crate::records::{routed_topic, router_of};
 use crate::source::ComparedTable;
@@ -312,14 +312,12 @@ impl Topics {
         {
             return None;
         }
-        let mut with_auto = producer_options(worker, connector, BatchSize::default());
-        let properties = &mut with_auto.delivery.producer.0;
-        properties.insert("transport".to_owned(), "auto".to_owned());
+        let options = producer_options(worker, connector, BatchSize::default());
         let advice = Diagnostic::new(format!(
             "one broker leads {most} partitions of the topics, and librdkafka sends a request for each{}",
             self.caveat()
         ));
-        Some(match Box::pin(probe_transport(&with_auto)).await.ok()?.kind {
+        Some(match Box::pin(probe_auto_transport(options)).await.ok()?.kind {
             TransportKind::Batching if mode == TransportMode::Auto => return None,
             TransportKind::Batching => advice.step(Step::setting(
                 "For lower latency, let walpost choose the transport",

@@ -448,6 +448,8 @@ log_codes! {
     OffsetCheckSlow = "offset_check_slow", "troubleshooting.md#a-restart-is-slow";
     /// The lag exceeds a minute.
     EventsLate = "events_late", "alerts.md#walpostlate";
+    /// librdkafka has been the limit for some minutes, and the batching transport would do better.
+    TransportAdvised = "transport_advised", "kafka-reference.md#when-walpost-advises-it";
     /// An incident may have lost outbox events, and no comparison has cleared it.
     EventsMayBeMissing = "events_may_be_missing", "alerts.md#walposteventsmaybemissing";
     /// Change events may be missing after a gap or a skipped row.

@@ -27,6 +27,9 @@ pub(crate) struct SourceFigures {
     pub(crate) renamed_tables: usize,
     /// `None` until the connector has started a producer.
     pub(crate) transport: Option<TransportStatus>,
+    /// How librdkafka has been the limit, if `transport=auto` would help.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) transport_limit: Option<String>,
     /// Whether the slot is invalidated or dropped at its `limit_bytes`, which may otherwise be a
     /// threshold that only warns. `None` before the first sample.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -87,6 +87,15 @@ pub(crate) async fn probe_transport(options: &ProducerOptions) -> Result<Transpo
     probe(options, &Fallback::default(), async { true }).await
 }
 
+/// As [`probe_transport`], if the configuration had `auto`.
+pub(crate) async fn probe_auto_transport(
+    mut options: ProducerOptions,
+) -> Result<TransportChoice, Failure> {
+    let properties = &mut options.delivery.producer.0;
+    properties.insert("transport".to_owned(), "auto".to_owned());
+    probe_transport(&options).await
+}
+
 /// Finds an unsupported setting or broker at a start, instead of at a takeover or the first event.
 /// `auto` then falls back, and `batching` fails. Outages and wrong credentials are left to the producer.
 pub(crate) async fn probe_transport_at_start(

@@ -32,6 +32,7 @@ use super::ack::Acks;
 use super::batch_size::BatchSize;
 use super::client::Client;
 use super::client::transport::Transport;
+use super::load::LoadMeter;
 use crate::common::error::Failure;
 use crate::common::log::CodedMessage;
 use crate::common::record::Record;
@@ -43,7 +44,7 @@ use pacing::Pacing;
 use partitioner::{Partitioner, Placement};
 use policy::SendPolicy;
 use pool::{MAX_CLIENTS, Pool};
-use queue::PartitionQueue;
+use queue::{Batch, PartitionQueue};
 use queued::{QueuedRecord, RecordArena, Tracking};
 use stall::StallDetector;
 use tick::Tick;
@@ -161,6 +162,7 @@ pub(super) struct Dispatcher {
     pub(super) diagnosis: DisconnectDiagnosis,
     pub(super) backlog: BacklogDetector,
     pub(super) tick: Tick,
+    pub(super) load: LoadMeter,
     /// The error with which the dispatcher itself failed the clients.
     pub(super) failure: Option<Failure>,
     /// Topics that were recreated while records were in flight, also those of an earlier producer.
@@ -215,6 +217,7 @@ impl Dispatcher {
             diagnosis: DisconnectDiagnosis::default(),
             backlog: BacklogDetector::new(),
             tick,
+            load: LoadMeter::default(),
             failure: None,
             recreated_in_flight: Vec::new(),
             learned: batch_size,
@@ -467,10 +470,26 @@ impl Dispatcher {
             broker.busy -= 1;
             self.busy_queues.remove(&index);
         }
+        self.count_load(index, &batch, now);
         self.sent_bytes -= batch.bytes;
         self.stall.acknowledged(batch.sent_at, now);
         self.schedule(index);
         Some(())
+    }
+
+    /// Adds an acknowledged batch of the queue `index` to the current sample of the load.
+    fn count_load(&self, index: usize, batch: &Batch, now: Instant) {
+        let queue = &self.queues[index];
+        let request_bytes = self.pool.client(0).batch_bytes.max(1);
+        let requests = batch.bytes.div_ceil(request_bytes).min(batch.records) as u32;
+        let mut load = self.load.lock();
+        load.requests = load.requests.saturating_add(requests);
+        load.round_trip = self.watch.fastest_lookup;
+        let has_backlog = queue.is_ready(true) && queue.since < batch.sent_at;
+        if has_backlog && batch.bytes > self.sent_bytes / 2 {
+            load.backlog_requests = load.backlog_requests.saturating_add(requests);
+            load.backlog_time += now - batch.sent_at;
+        }
     }
 
     pub(super) fn on_commit(&mut self) {

@@ -69,7 +69,7 @@ pub(in crate::producer) struct Batch {
     /// Index in the pool.
     pub(in crate::producer) client: usize,
     pub(in crate::producer) bytes: usize,
-    records: usize,
+    pub(super) records: usize,
     /// Nothing may follow until it is acknowledged.
     pub(in crate::producer) alone: bool,
     /// The size and opaque of its largest record.

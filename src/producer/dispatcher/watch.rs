@@ -93,6 +93,7 @@ pub(super) struct TopicWatch {
     active: BTreeSet<usize>,
     lookup: Option<oneshot::Receiver<Response>>,
     lookup_began: Instant,
+    pub(super) fastest_lookup: Option<Duration>,
     interval: Duration,
     /// When the next lookup is due; `None` while no topic is used.
     due_at: Option<Instant>,
@@ -110,6 +111,7 @@ impl TopicWatch {
             active: BTreeSet::new(),
             lookup: None,
             lookup_began: Instant::now(),
+            fastest_lookup: None,
             interval: INTERVAL,
             due_at: None,
             failures: 0,
@@ -289,6 +291,8 @@ impl TopicWatch {
         match &response {
             Ok(topics) => {
                 self.failures = 0;
+                let took = now - self.lookup_began;
+                self.fastest_lookup = Some(self.fastest_lookup.unwrap_or(took).min(took));
                 let partitions: usize = topics.iter().map(|topic| topic.leaders.len()).sum();
                 self.interval = INTERVAL.max(INTERVAL_PER_PARTITION * partitions as u32);
             }

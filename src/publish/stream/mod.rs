@@ -15,7 +15,7 @@ use super::context::Context;
 use super::incremental::IncrementalSnapshots;
 use super::observers::ObserverTasks;
 use super::pipeline::{OffsetProgress, Pipeline};
-use super::tasks::AttemptTasks;
+use super::tasks::{AttemptTasks, transport_advice};
 use super::timer::Timer;
 use crate::common::control::SlotPermit;
 use crate::common::error::Failure;
@@ -74,6 +74,7 @@ impl RunningStream<'_> {
         let mut credential_checks = interval(credentials::POLL_INTERVAL);
         credential_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let has_snapshots = self.snapshots.is_some();
+        let _advice = transport_advice::start(context, &self.pipeline.sender.producer);
         loop {
             let status_due = self.maintain_connection().await?;
             let reads = self.pipeline.has_room() && !control.is_paused();

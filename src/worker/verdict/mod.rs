@@ -27,6 +27,7 @@ pub(super) mod snapshot;
 mod step_tests;
 #[cfg(test)]
 pub(super) mod tests;
+mod transport;
 pub(super) mod verification;
 pub(super) mod words;
 
@@ -183,9 +184,11 @@ impl ConnectorVerdict {
                 .flat_map(|figures| {
                     let status = &figures.change_events.marks;
                     let unused = partitions::note(&status.unused_partitions);
+                    let limit = figures.source.figures.transport_limit.as_deref();
                     marks::automatic_note(&status.marked_tables)
                         .into_iter()
                         .chain(unused)
+                        .chain(limit.map(transport::note))
                 })
                 .map(|note| ProblemNote::from(note).with_restart(seen, false))
                 .collect(),

@@ -13,3 +13,4 @@ mod progress;
 mod steady;
 mod topic_changes;
 mod topics;
+mod transport_advice;
