@@ -90,6 +90,8 @@ impl<'a> Verifier<'a> {
         let mut rules = Rules {
             publishes: request.repairs,
             repairs_in_any_order: request.force,
+            // A repair expects a loss, and would otherwise compare all rows again to confirm it.
+            reads_from_start: request.repairs && request.since_ms.is_none(),
             ..Rules::for_verification(&self.comparison.connector, horizon)
         };
         let mut report = compare(self.comparison, tables.clone(), &rules).await?;
@@ -100,7 +102,7 @@ impl<'a> Verifier<'a> {
             }
             report = compare(self.comparison, tables.clone(), &rules).await?;
         }
-        if report.has_new_missing {
+        if report.has_new_missing && !rules.reads_from_start {
             self.run_from_start(tables, rules).await
         } else {
             Ok(report)
