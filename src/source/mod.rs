@@ -47,9 +47,9 @@ pub(crate) use named::{EntryTest, unmatched_entries};
 pub(crate) use outbox::discovery::{OutboxColumns, OutboxTable};
 pub(crate) use outbox::rows::{
     BlockRange, CLEANUP_AGE_DAYS, CleanupPart, CleanupParts, CleanupSigns, ComparedTable,
-    Condition, FoundRow, KeyNumbers, OutboxReader, RowColumns, RowDetails, RowEvent, RowFilters,
-    RowId, RowPlace, Selection, TableActivity, TableSummary, TableSurvey, UNKNOWN_COMMAND,
-    VersionSample, counted_changes, counted_deletes, estimated_bytes,
+    Condition, FoundRow, KeyNumbers, OrderedRead, OutboxReader, RowColumns, RowDetails, RowEvent,
+    RowFilters, RowId, RowPlace, Selection, TableActivity, TableSummary, TableSurvey,
+    UNKNOWN_COMMAND, VersionSample, counted_changes, counted_deletes, estimated_bytes,
 };
 #[cfg(test)]
 pub(crate) use outbox::rows::{CleanupRun, has_cutoff};

@@ -9,7 +9,7 @@ use super::Comparison;
 use super::decision::{Rules, TableRules, is_known_to_follow};
 use super::rows::{Order, Row, TableRow};
 use crate::common::error::Failure;
-use crate::source::RowId;
+use crate::source::{OrderedRead, RowId};
 
 /// The rows to publish that have a key.
 #[derive(Default)]
@@ -64,10 +64,14 @@ impl KeyedRows {
             return Ok(unordered);
         }
         drop(keys);
-        comparison.select_rows_to_publish().await?;
+        comparison
+            .select_rows_to_publish(OrderedRead::Preview)
+            .await?;
         let selections = &comparison.selections;
         let mut previous_rows: HashMap<u64, TableRow> = HashMap::new();
+        let mut is_insert_order = true;
         let reading = comparison.router.reader.preview(|details| {
+            is_insert_order &= details.is_in_insert_order;
             let Some(&KeyedRow { key, table }) = self.rows.get(&details.id) else {
                 return;
             };
@@ -83,6 +87,9 @@ impl KeyedRows {
             }
         });
         reading.await?;
+        if is_insert_order {
+            comparison.ordered_read = OrderedRead::ByInsert;
+        }
         Ok(unordered)
     }
 

@@ -10,7 +10,7 @@
 //! ticks off (`absent`). Only if some remain are the rows read again, to explain each absence (`judge`).
 //!
 //! Before a verification reports a loss, it repeats the scan from the start of the topics, in case
-//! the time column is wrong.
+//! the time column is wrong. A repair of all rows begins there.
 //!
 //! A comparison that publishes nothing keeps 8 bytes for each row. It reads rows and topics again for each
 //! range of keys whose records fit into memory (`bounded`), so a large compacted topic costs time instead.
@@ -60,7 +60,8 @@ use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::records::{id_header, router_of};
 use crate::source::{
-    Catalog, ComparedTable, Condition, OutboxReader, RowFilters, RowId, Selection, TableSummary,
+    Catalog, ComparedTable, Condition, KeyNumbers, OrderedRead, OutboxReader, RowFilters, RowId,
+    Selection, TableSummary,
 };
 pub(crate) use background::{
     DUTY_CYCLE, FinishedRun, LOG_LOST, TableDoubts, Verification, VerificationRequest,
@@ -110,6 +111,8 @@ pub(crate) struct Comparison {
     deferred: Vec<HashSet<RowId>>,
     /// The OIDs of the tables whose commit timestamps must not order those rows, because they may be those of updates.
     updated_tables: HashSet<u32>,
+    /// How those rows are read to be published.
+    ordered_read: OrderedRead,
 }
 
 /// Lists the connector's outbox tables to which an outbox event router applies.
@@ -195,6 +198,7 @@ impl Comparison {
             to_publish: HashSet::new(),
             deferred: Vec::new(),
             updated_tables: HashSet::new(),
+            ordered_read: OrderedRead::default(),
         })
     }
 
@@ -223,18 +227,22 @@ impl Comparison {
 
     /// A reader of the rows that the comparison has chosen to publish, each key's in order.
     pub(crate) async fn into_rows_to_publish(mut self) -> Result<OutboxReader, Failure> {
-        self.select_rows_to_publish().await?;
+        self.select_rows_to_publish(self.ordered_read).await?;
         Ok(self.router.reader)
     }
 
-    async fn select_rows_to_publish(&mut self) -> Result<(), Failure> {
-        let keys = self.number_keys().await?;
+    async fn select_rows_to_publish(&mut self, read: OrderedRead) -> Result<(), Failure> {
+        let keys = match read {
+            OrderedRead::ByInsert => KeyNumbers::new(),
+            OrderedRead::ByVersion | OrderedRead::Preview => self.number_keys().await?,
+        };
         self.router.reader.select_in_order(
             &self.selections,
             self.to_publish.clone(),
             &self.deferred,
             &self.updated_tables,
             &keys,
+            read,
         );
         Ok(())
     }
@@ -302,6 +310,7 @@ impl Comparison {
         self.to_publish.clear();
         self.deferred.clear();
         self.updated_tables.clear();
+        self.ordered_read = OrderedRead::default();
     }
 
     /// Passes each selected row and its event id to `visit`. [`RowForm::Brief`] is quicker, but

@@ -40,7 +40,7 @@ pub(crate) use key_numbers::KeyNumbers;
 use place::Tid;
 pub(crate) use place::{BlockRange, RowPlace};
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, TIED, Tids};
-pub(crate) use query::{Condition, UNKNOWN_COMMAND};
+pub(crate) use query::{Condition, OrderedRead, UNKNOWN_COMMAND};
 pub(crate) use summary::TableSummary;
 pub(crate) use survey::{TableSurvey, counted_changes, counted_deletes, estimated_bytes};
 pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity, VersionSample};
@@ -94,6 +94,8 @@ pub(crate) struct RowDetails<'a> {
     pub(crate) sequence: Option<i64>,
     /// The row does not meet `mark.unsent.condition`.
     pub(crate) is_sent: bool,
+    /// A read that consults versions has neither moved the row nor doubted its place.
+    pub(crate) is_in_insert_order: bool,
 }
 
 #[expect(
@@ -267,6 +269,7 @@ impl OutboxReader {
         deferred: &[HashSet<RowId>],
         updated_tables: &HashSet<u32>,
         keys: &KeyNumbers,
+        read: OrderedRead,
     ) {
         let mut passes = deferred.to_vec();
         for rows in passes.iter_mut().rev() {
@@ -281,7 +284,8 @@ impl OutboxReader {
                 let key = is_computed.then(|| self.key_number(&one.table, &rows, keys));
                 let has_commit_times =
                     self.has_commit_times && !updated_tables.contains(&one.table.oid());
-                let sql = query::select_in_order(&self.narrow(one, &rows), has_commit_times, key);
+                let sql =
+                    query::select_in_order(&self.narrow(one, &rows), has_commit_times, key, read);
                 statements.push((Arc::clone(&one.table), sql));
                 rows_of.push(Arc::clone(&rows));
             }
@@ -421,6 +425,7 @@ impl OutboxReader {
             return Ok(Some(RowEvent::Relation(relation)));
         }
         let place = place(extras).unwrap_or_default();
+        let doubt = text(extras, Extra::Doubt);
         let details = RowDetails {
             selection: current.index,
             id: self.row_id(tableoid, place.tid).ok_or_else(undescribed)?,
@@ -431,8 +436,8 @@ impl OutboxReader {
             version: parse(extras, Extra::Version),
             sequence: parse(extras, Extra::Sequence),
             is_sent: text(extras, Extra::Sent) == Some(b"t"),
+            is_in_insert_order: doubt.is_none(),
         };
-        let doubt = text(extras, Extra::Doubt);
         // Before the row is published, so that an interrupted run has warned too.
         let is_raised = |(code, _): &mut (&str, _)| doubt == Some(code.as_bytes());
         for (_, cause) in self.unreported_doubts.extract_if(.., is_raised) {

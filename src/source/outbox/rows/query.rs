@@ -22,7 +22,7 @@ pub(super) enum Extra {
     Sequence,
     /// The row does not meet `mark.unsent.condition`.
     Sent,
-    /// Why the row's place in its key's order is a guess: [`CONTRADICTED`] or [`TIED`].
+    /// Why the row's place in its key's order is a guess: [`CONTRADICTED`] or [`TIED`]. Otherwise [`MOVED`] or NULL.
     Doubt,
 }
 
@@ -63,6 +63,21 @@ impl Extra {
 pub(super) const CONTRADICTED: &str = "c";
 /// Only the physical position orders the row and another of its key.
 pub(super) const TIED: &str = "t";
+/// The row waits for a lower version of its key that was inserted later.
+const MOVED: &str = "m";
+
+/// How outbox rows are read in the order of their events.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum OrderedRead {
+    /// Consults each key's versions, which takes five sorts.
+    #[default]
+    ByVersion,
+    /// The same order, with NULL in the published columns, so that no payload is sorted.
+    Preview,
+    /// Takes one sort. It is the same order only if a preview has found each row
+    /// [in its place](super::RowDetails::is_in_insert_order).
+    ByInsert,
+}
 
 /// Stands for the `cmin` of a row with an `xmax`. A delete overwrites `cmin`, even if it is rolled back.
 pub(crate) const UNKNOWN_COMMAND: u32 = u32::MAX;
@@ -313,6 +328,7 @@ pub(super) fn select_in_order(
     selection: &Selection,
     has_commit_times: bool,
     key_number: Option<String>,
+    read: OrderedRead,
 ) -> String {
     let table = &selection.table;
     let fallback = if has_commit_times {
@@ -324,10 +340,16 @@ pub(super) fn select_in_order(
     } else {
         insert_order(table)
     };
+    if read == OrderedRead::ByInsert {
+        return format!(
+            "{} ORDER BY {fallback}",
+            select(selection, has_commit_times)
+        );
+    }
     let [route, key] = match key_number {
         Some(number) => ["NULL::text".to_owned(), number],
         None => [&table.columns.route, &table.columns.key]
-            .map(|column| format!("{}::text", column_or_null(column, "text"))),
+            .map(|column| format!("{}::text COLLATE \"C\"", column_or_null(column, "text"))),
     };
     let extras = Extra::OF_ONE_ROW.map(|extra| match extra {
         Extra::Version => as_number(table, table.columns.version.as_deref()),
@@ -340,7 +362,7 @@ pub(super) fn select_in_order(
         extras.join(", "),
         selected(selection),
     );
-    ordered_by_version(&rows, table)
+    ordered_by_version(&rows, table, read)
 }
 
 /// A number that sorts as the column `name` does, which may be of any sortable type.
@@ -401,7 +423,9 @@ fn published_columns(table: &ComparedTable) -> String {
 /// time and a later transaction id. Either alone is normal for overlapping transactions. A guessed column
 /// then gives way, and any other only to commit timestamps and times together, which no update imitates.
 /// A later statement of the same transaction, or a later id in a table without any time, only raises a doubt.
-fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
+///
+/// The key precedes the routing value in each window, because a sort is quickest if its first column decides.
+fn ordered_by_version(rows: &str, table: &ComparedTable, read: OrderedRead) -> String {
     const EXTRAS: &str = "table_oid, tid, xid, cid, inserted, committed, version, seq, sent";
     const TRANSACTION: &str = "committed, CASE WHEN committed IS NULL THEN age(xid) END";
     const BY_XID: &str = "min(age(xid)) OVER up_to_version < age(xid)";
@@ -409,25 +433,33 @@ fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
     const BY_COMMIT: &str = "max(committed) OVER up_to_version > committed";
     let published = table.published.iter().enumerate();
     let aliases = published.clone().map(|(index, _)| format!("c{index}, "));
-    let named = published.map(|(index, name)| format!("c{index} AS {}, ", identifier(name)));
+    // The planner drops the columns that a preview leaves out from all subqueries.
+    let named = published.map(|(index, name)| match read {
+        OrderedRead::Preview => format!(
+            "CASE WHEN false THEN c{index} END AS {}, ",
+            identifier(name)
+        ),
+        _ => format!("c{index} AS {}, ", identifier(name)),
+    });
     let is_guessed = table.columns.version_is_guessed;
     format!(
         "SELECT {}{EXTRAS}, CASE WHEN doubted AND NOT unversioned THEN '{CONTRADICTED}' \
-         WHEN unversioned AND tied THEN '{TIED}' END FROM (\
+         WHEN unversioned AND tied THEN '{TIED}' \
+         WHEN NOT (unversioned OR overruled) AND after_lower_versions > place THEN '{MOVED}' END FROM (\
          SELECT *, bool_or(ambiguous) OVER of_key AS unversioned, \
          bool_or(contradicted AND ({is_guessed} OR refuted)) OVER of_key AS overruled, \
          bool_or(contradicted OR suspect) OVER of_key AS doubted, \
          max(place) OVER (of_key ORDER BY version) AS after_lower_versions FROM (\
-         SELECT *, version IS NULL OR count(*) OVER (PARTITION BY route, key, version) > 1 AS ambiguous, \
-         count(*) OVER (PARTITION BY route, key, {TRANSACTION}, seq, cid::text, inserted) > 1 \
-         OR cid::text = '{UNKNOWN_COMMAND}' AND count(*) OVER (PARTITION BY route, key, {TRANSACTION}, seq) > 1 AS tied, \
+         SELECT *, version IS NULL OR count(*) OVER (PARTITION BY key, route, version) > 1 AS ambiguous, \
+         count(*) OVER (PARTITION BY key, route, {TRANSACTION}, seq, cid::text, inserted) > 1 \
+         OR cid::text = '{UNKNOWN_COMMAND}' AND count(*) OVER (PARTITION BY key, route, {TRANSACTION}, seq) > 1 AS tied, \
          coalesce({BY_COMMIT}, {BY_TIME} AND {BY_XID}, false) AS contradicted, \
          {BY_COMMIT} AND {BY_TIME} AS refuted, \
          committed IS NULL AND inserted IS NULL AND {BY_XID} OR max(cid::text::bigint) \
-         OVER (PARTITION BY route, key, age(xid) ORDER BY version) > cid::text::bigint AS suspect \
+         OVER (PARTITION BY key, route, age(xid) ORDER BY version) > cid::text::bigint AS suspect \
          FROM ({rows}) r ({}{EXTRAS}, route, key, place) \
-         WINDOW up_to_version AS (PARTITION BY route, key ORDER BY version)) r \
-         WINDOW of_key AS (PARTITION BY route, key)) r \
+         WINDOW up_to_version AS (PARTITION BY key, route ORDER BY version)) r \
+         WINDOW of_key AS (PARTITION BY key, route)) r \
          ORDER BY CASE WHEN r.unversioned OR r.overruled THEN r.place ELSE r.after_lower_versions END, r.version",
         named.collect::<String>(),
         aliases.collect::<String>(),
