@@ -14,6 +14,10 @@ pub(super) struct Suspect {
     pub(super) recent: bool,
 }
 
+/// The memory for the suspects that are judged together. Each batch waits for the connector, which takes about a
+/// second. Without an index on the key, it also scans the tables.
+const BATCH_BYTES: usize = 64 << 20;
+
 /// Every batch but the last has at least this many suspects.
 const MIN_SUSPECTS: usize = 5_000;
 
@@ -40,8 +44,8 @@ impl SuspectBatch {
         self.suspects.push(suspect);
     }
 
-    fn is_full(&self, max_bytes: usize) -> bool {
-        self.suspects.len() >= MIN_SUSPECTS && self.bytes >= max_bytes
+    fn is_full(&self) -> bool {
+        self.suspects.len() >= MIN_SUSPECTS && self.bytes >= BATCH_BYTES
     }
 }
 
@@ -100,10 +104,10 @@ impl Comparison {
         self.source.key().is_none() && self.read.as_ref().and_then(ScanHead::key).is_none()
     }
 
-    /// The next suspects: as many as can be judged in about `max_bytes`, but at least [`MIN_SUSPECTS`].
-    pub(super) async fn suspects(&mut self, max_bytes: usize) -> Result<Vec<Suspect>, Failure> {
+    /// The next suspects: as many as can be judged in about [`BATCH_BYTES`], but at least [`MIN_SUSPECTS`].
+    pub(super) async fn suspects(&mut self) -> Result<Vec<Suspect>, Failure> {
         let mut batch = SuspectBatch::default();
-        while !batch.is_full(max_bytes)
+        while !batch.is_full()
             && let Some((key, sides)) = self.next().await?
         {
             self.keys += 1;
@@ -141,10 +145,9 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reconcile::BATCH_BYTES;
     use crate::reconcile::verdict::VersionedState;
 
-    fn full_batch(state_bytes: usize, max_bytes: usize) -> usize {
+    fn full_batch(state_bytes: usize) -> usize {
         let sides = KeySides {
             business: Some(VersionedState {
                 version: Some(1),
@@ -153,7 +156,7 @@ mod tests {
             ..KeySides::default()
         };
         let mut batch = SuspectBatch::default();
-        while !batch.is_full(max_bytes) {
+        while !batch.is_full() {
             let suspect = Suspect {
                 key: "O-1001".to_owned(),
                 recent: true,
@@ -165,9 +168,8 @@ mod tests {
 
     #[test]
     fn a_batch_has_as_many_suspects_as_its_memory_allows() {
-        assert!(full_batch(10, BATCH_BYTES) > 100_000);
-        assert!(full_batch(4_000, BATCH_BYTES) * 4_000 < BATCH_BYTES);
-        assert_eq!(full_batch(100_000, BATCH_BYTES), MIN_SUSPECTS);
-        assert_eq!(full_batch(10, 0), MIN_SUSPECTS);
+        assert!(full_batch(10) > 100_000);
+        assert!(full_batch(4_000) * 4_000 < BATCH_BYTES);
+        assert_eq!(full_batch(100_000), MIN_SUSPECTS);
     }
 }

@@ -15,6 +15,9 @@ pub(crate) struct KeyFinding {
     pub(super) sides: KeySides,
     #[serde(skip)]
     pub(super) scope: ComparedSides,
+    /// Its business row was changed within the window.
+    #[serde(skip)]
+    pub(super) recent: bool,
     /// A statement of the operator's has put it right.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) repaired: bool,
@@ -144,6 +147,7 @@ mod tests {
         read: Option<VersionedState>,
     ) -> KeyFinding {
         KeyFinding {
+            recent: true,
             class,
             key: "L-1\n".to_owned(),
             sides: KeySides {

@@ -40,13 +40,7 @@ impl Judge {
         &mut self,
         suspects: Vec<Suspect>,
     ) -> Result<Vec<KeyFinding>, Failure> {
-        let suspects = suspects.into_iter().map(|suspect| OpenSuspect {
-            suspect,
-            sides: KeySides::default(),
-            unchanged: UnchangedRounds::default(),
-            class: None,
-        });
-        let mut suspects: Vec<OpenSuspect> = suspects.collect();
+        let mut suspects: Vec<_> = suspects.into_iter().map(OpenSuspect::new).collect();
         let mut arrival = None;
         for round in 0..=ROUNDS {
             if let Some((_, pipeline)) = self.read.as_mut().filter(|_| round > 0) {
@@ -64,9 +58,36 @@ impl Judge {
             key: suspect.suspect.key,
             sides: suspect.sides,
             scope: self.scope,
+            recent: suspect.suspect.recent,
             repaired: false,
         });
         Ok(findings.collect())
+    }
+
+    /// Removes the findings whose keys have changed on any side since they were judged, and returns them as suspects.
+    pub(super) async fn take_changed(
+        &mut self,
+        findings: &mut Vec<KeyFinding>,
+    ) -> Result<Vec<Suspect>, Failure> {
+        let mut suspects: Vec<_> = findings
+            .iter()
+            .map(|finding| {
+                OpenSuspect::new(Suspect {
+                    key: finding.key.clone(),
+                    recent: finding.recent,
+                })
+            })
+            .collect();
+        self.look(&mut suspects).await?;
+        let mut changed = Vec::new();
+        for (finding, now) in std::mem::take(findings).into_iter().zip(suspects) {
+            if finding.sides == now.sides {
+                findings.push(finding);
+            } else {
+                changed.push(now.suspect);
+            }
+        }
+        Ok(changed)
     }
 
     /// Looks at those without a class: first at the read model, which can only show what the source has
@@ -107,6 +128,15 @@ impl Judge {
 }
 
 impl OpenSuspect {
+    fn new(suspect: Suspect) -> Self {
+        Self {
+            suspect,
+            sides: KeySides::default(),
+            unchanged: UnchangedRounds::default(),
+            class: None,
+        }
+    }
+
     /// Takes what the sides have now.
     fn see(&mut self, now: KeySides) {
         let before = std::mem::replace(&mut self.sides, now);

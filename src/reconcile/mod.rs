@@ -50,9 +50,6 @@ use crate::common::log::LogCode;
 use crate::config::{Database, Host, Reconciliation};
 use crate::postgres::transaction_pooler;
 
-/// The memory for the suspects that are judged together. Without an index on the key, each batch scans the tables.
-const BATCH_BYTES: usize = 64 << 20;
-
 /// How far back a run looks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Since {
@@ -140,12 +137,10 @@ impl Run {
         };
         let (source, read) = tokio::try_join!(judge.source.scan(report.since()), read)?;
         let mut comparison = Comparison::new(judge.scope, source, read).await?;
-        // A repair writes what was seen, so it must not wait behind many others.
-        let batch_bytes = if repairs.is_empty() { BATCH_BYTES } else { 0 };
         loop {
-            let suspects = comparison.suspects(batch_bytes).await?;
-            let mut findings = judge.findings(suspects).await?;
-            repairs.run(&mut findings).await?;
+            let suspects = comparison.suspects().await?;
+            let findings = judge.findings(suspects).await?;
+            let findings = repairs.run(&mut judge, findings).await?;
             for finding in &findings {
                 tell(finding)?;
                 report.add(finding);

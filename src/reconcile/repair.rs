@@ -1,13 +1,14 @@
 //! The operator's own statements, run for what was found. Each is a transaction of its own: whatever ends the
 //! run, the keys done are done.
 //!
-//! Repairs commit asynchronously, with one synchronous commit per batch.
+//! Repairs commit asynchronously, with one synchronous commit per chunk.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::ReconcileRequest;
 use super::finding::KeyFinding;
+use super::judge::Judge;
 use super::pipeline::mark;
 use super::verdict::{FindingClass, VersionedState};
 use crate::common::check_result::Outcome;
@@ -16,6 +17,10 @@ use crate::common::log::{LogCode, error, warn};
 use crate::config::{Database, Reconciliation, Statement};
 use crate::postgres::{Planning, Prepared, Session, Transactional, WRITE, row_security_message};
 use crate::sink::explain_row_security;
+
+/// The most keys that are repaired after one look at them. A repair writes what was seen, so it must not wait
+/// behind many others.
+const CHUNK_KEYS: usize = 5_000;
 
 /// A repair need not wait for the disk: the last commit of many does for all of them.
 const AT_ONCE: &str = "SET synchronous_commit = off";
@@ -96,8 +101,37 @@ impl Repairs {
         })
     }
 
-    /// Repairs what can be repaired, and marks it.
-    pub(super) async fn run(&mut self, findings: &mut [KeyFinding]) -> Result<(), Failure> {
+    /// Repairs what can be repaired, and marks it. A key that changes before its turn is judged again.
+    pub(super) async fn run(
+        &mut self,
+        judge: &mut Judge,
+        findings: Vec<KeyFinding>,
+    ) -> Result<Vec<KeyFinding>, Failure> {
+        if self.is_empty() {
+            return Ok(findings);
+        }
+        let mut done = Vec::new();
+        let mut changed = Vec::new();
+        let mut waiting = findings.into_iter();
+        while waiting.len() > 0 {
+            let mut chunk = waiting.by_ref().take(CHUNK_KEYS).collect();
+            // The first chunk has just been looked at.
+            if !done.is_empty() {
+                changed.extend(judge.take_changed(&mut chunk).await?);
+            }
+            self.run_chunk(&mut chunk).await?;
+            done.append(&mut chunk);
+        }
+        for suspects in changed.chunks(CHUNK_KEYS) {
+            let mut chunk = judge.findings(suspects.to_vec()).await?;
+            self.run_chunk(&mut chunk).await?;
+            done.append(&mut chunk);
+        }
+        done.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(done)
+    }
+
+    async fn run_chunk(&mut self, findings: &mut [KeyFinding]) -> Result<(), Failure> {
         let repairs = [
             (FindingClass::MissingEvent, &self.log),
             (FindingClass::MismatchRead, &self.read),

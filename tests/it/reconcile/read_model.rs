@@ -390,6 +390,45 @@ fn a_lost_read_model_is_rebuilt_from_its_source() {
     walpost.stop();
 }
 
+/// The statement has no condition on `:observed`, so only a second look keeps it from writing what is outdated.
+#[test]
+fn a_key_that_changes_while_thousands_are_repaired_is_judged_again() {
+    let mut library = Library::new();
+    let mut walpost = library.start();
+    library
+        .scene
+        .sql("insert into biz_loan select n, 2, 'ON_LOAN' from generate_series(10001, 15004) n");
+    library
+        .view
+        .batch_execute("alter table read_model_loan add check (loan_id <> '15003')")
+        .unwrap();
+    // The first repair stands for a consumer that corrects one later key and writes an old version of another.
+    let repair = "WITH consumer AS (
+            INSERT INTO read_model_loan SELECT id, version, 'ON_LOAN'
+            FROM (VALUES ('15001', 2), ('15002', 1)) event (id, version) WHERE :key = '10001')
+        INSERT INTO read_model_loan VALUES (:key, :version, :state)
+        ON CONFLICT (loan_id) DO UPDATE SET version = excluded.version";
+    let file = library
+        .file()
+        .without("reconcile.log")
+        .set("reconcile.repair.read", repair);
+    let repaired = reconcile(&library.scene, &["--repair", "read"], &file).expect(3);
+    let lines: Vec<&str> = repaired.stdout.lines().skip(5000).collect();
+    assert_eq!(
+        lines,
+        [
+            "MISMATCH_READ   15002  business v2 ON_LOAN, read v1 ON_LOAN (repaired)",
+            "MISMATCH_READ   15003  business v2 ON_LOAN, read none",
+            "MISMATCH_READ   15004  business v2 ON_LOAN, read none (repaired)",
+            "5004 keys, 1 difference, 0 in flight",
+        ]
+    );
+    let correct = "select count(*) from read_model_loan where version = 2";
+    let correct: i64 = library.view.query_one(correct, &[]).unwrap().get(0);
+    assert_eq!(correct, 5003);
+    walpost.stop();
+}
+
 /// The second run says so; a side that is away is another matter, and neither leaves a report.
 #[test]
 fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
