@@ -340,6 +340,8 @@ pub(super) fn select_in_order(
     } else {
         insert_order(table)
     };
+    // Rows of different partitions can share a `ctid`, and a preview's order must be repeatable.
+    let fallback = format!("{fallback}, tableoid");
     if read == OrderedRead::ByInsert {
         return format!(
             "{} ORDER BY {fallback}",
