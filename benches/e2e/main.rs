@@ -76,6 +76,7 @@ fn main() {
         "incidents-source",
         "source-letters",
         "source-keys",
+        "source-repair",
         "source-verify",
         "source-preview",
         "source-skip",

@@ -4,6 +4,7 @@
 mod differences;
 mod letters;
 mod loans;
+mod rebuild;
 mod streams;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,12 +20,13 @@ const LINEAR: f64 = 15.0;
 type Measurement = fn(&Stage);
 
 /// `BENCH_PARTS` also takes these names.
-const ROWS: [(&str, Measurement); 5] = [
+const ROWS: [(&str, Measurement); 6] = [
     ("sink-poison", streams::poison),
     ("sink-repair", streams::repair),
     ("sink-letters", letters::memory),
     ("sink-replay", letters::replay_with_stale_statistics),
     ("reconcile-differences", differences::measure),
+    ("reconcile-repair", rebuild::measure),
 ];
 
 /// Runs the selected rows. One that fails does not cost the results of the others.

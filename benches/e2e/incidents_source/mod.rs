@@ -1,6 +1,7 @@
 //! What an operator of a source needs during an incident, each at a usual size and at ten times that.
 
 mod change_events;
+mod lost_events;
 mod outbox;
 
 use std::fmt;
@@ -22,7 +23,7 @@ struct Incident {
     measure: fn(&Stage, u64),
 }
 
-const INCIDENTS: [Incident; 6] = [
+const INCIDENTS: [Incident; 7] = [
     Incident {
         name: "source-letters",
         usual_size: 10_000,
@@ -34,6 +35,12 @@ const INCIDENTS: [Incident; 6] = [
         usual_size: 5_000,
         unit: "keys",
         measure: change_events::repair_keys,
+    },
+    Incident {
+        name: "source-repair",
+        usual_size: 100_000,
+        unit: "events",
+        measure: lost_events::repair,
     },
     Incident {
         name: "source-verify",
