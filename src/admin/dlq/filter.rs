@@ -1,6 +1,7 @@
 //! Selects dead-letter records.
 
 use super::Entry;
+use crate::common::error::Failure;
 
 /// Which letters an action is about: those that every given condition takes.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +31,15 @@ impl From<&LetterFilter> for Selection {
 }
 
 impl Selection {
+    pub(super) fn no_match(&self) -> Failure {
+        match self {
+            Selection::Matching(_) => super::none(),
+            Selection::Record(_) => Failure::config(
+                "this dead-letter record is not pending; it may have been replayed or discarded",
+            ),
+        }
+    }
+
     pub(super) fn takes(&self, entry: Entry<'_>) -> bool {
         let filter = match self {
             Selection::Matching(filter) => filter,

@@ -23,7 +23,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::{Config, Connector, DeadLetters, SinkConnector, Worker};
-use crate::deadletter::{DiscardedLetters, LetterId, Log};
+use crate::deadletter::{Action, DiscardedLetters, LetterId, Log};
 use crate::mark::mark_published;
 use crate::sink::visit_letters;
 use replay::Replay;
@@ -46,6 +46,52 @@ enum Earlier {
     None,
     SameAggregate,
     SameEvent,
+}
+
+/// The pending records that have been read so far.
+#[derive(Default)]
+struct Predecessors {
+    ids: HashSet<LetterId>,
+    aggregates: HashSet<Vec<u8>>,
+}
+
+impl Predecessors {
+    /// Adds the next pending record, and returns what precedes it.
+    fn add(&mut self, entry: Entry<'_>) -> Earlier {
+        let is_follower = entry
+            .aggregate()
+            .is_some_and(|key| !self.aggregates.insert(key.to_vec()));
+        match (self.ids.insert(entry.id()), is_follower) {
+            (false, _) => Earlier::SameEvent,
+            (true, true) => Earlier::SameAggregate,
+            (true, false) => Earlier::None,
+        }
+    }
+
+    /// Whether `filter` takes the next pending record. Fails if it names just this record, which must wait
+    /// for an earlier one.
+    fn admits(
+        &mut self,
+        filter: &Selection,
+        entry: Entry<'_>,
+        action: Action,
+    ) -> Result<bool, Failure> {
+        let is_taken = filter.takes(entry);
+        if let Selection::Matching(_) = filter {
+            return Ok(is_taken);
+        }
+        match (is_taken, self.add(entry), action) {
+            // An audit record names the event, and so would settle the earlier copy.
+            (true, Earlier::SameEvent, _) => Err(Failure::config(
+                "an earlier copy of this dead-letter record is pending; replay or discard that copy first",
+            )),
+            (true, Earlier::SameAggregate, Action::Replayed) => Err(Failure::config(
+                "an earlier dead-letter record with the same key is pending; to keep their order, \
+                 replay or discard that record first",
+            )),
+            _ => Ok(is_taken),
+        }
+    }
 }
 
 /// The result of a replay or a discard.
@@ -120,18 +166,9 @@ impl<'c> Queue<'c> {
 
     /// Visits every pending record in order, with its predecessors.
     async fn read_pending(&self, mut visit: impl FnMut(Entry<'_>, Earlier)) -> Result<(), Failure> {
-        let mut ids: HashSet<LetterId> = HashSet::new();
-        let mut aggregates: HashSet<Vec<u8>> = HashSet::new();
+        let mut earlier = Predecessors::default();
         let visit = |entry: Entry<'_>| {
-            let is_follower = entry
-                .aggregate()
-                .is_some_and(|key| !aggregates.insert(key.to_vec()));
-            let earlier = match (ids.insert(entry.id()), is_follower) {
-                (false, _) => Earlier::SameEvent,
-                (true, true) => Earlier::SameAggregate,
-                (true, false) => Earlier::None,
-            };
-            visit(entry, earlier);
+            visit(entry, earlier.add(entry));
             Ok(())
         };
         let all = Selection::Matching(LetterFilter::default());
@@ -139,36 +176,25 @@ impl<'c> Queue<'c> {
     }
 
     /// Fails if `filter` names one record, and that record is not pending or must wait for an earlier one.
-    async fn check_turn(&self, filter: &Selection, is_replay: bool) -> Result<(), Failure> {
-        if let Selection::Matching(_) = filter {
+    /// A source checks that during its only read of the queue.
+    async fn check_turn(&self, filter: &Selection, action: Action) -> Result<(), Failure> {
+        if let (Owner::Source(_), _) | (_, Selection::Matching(_)) = (&self.owner, filter) {
             return Ok(());
         }
-        let mut found = None;
-        let visit = |entry: Entry<'_>, earlier| {
-            if filter.takes(entry) {
-                found = Some(earlier);
-            }
-        };
-        self.read_pending(visit).await?;
-        Err(Failure::config(match found {
-            None => {
-                "this dead-letter record is not pending; it may have been replayed or discarded"
-            }
-            // An audit record names the event, and so would settle the earlier copy.
-            Some(Earlier::SameEvent) => {
-                "an earlier copy of this dead-letter record is pending; replay or discard that copy first"
-            }
-            Some(Earlier::SameAggregate) if is_replay => {
-                "an earlier dead-letter record with the same key is pending; to keep their order, \
-                 replay or discard that record first"
-            }
-            Some(_) => return Ok(()),
-        }))
+        let mut earlier = Predecessors::default();
+        let mut is_pending = false;
+        let all = Selection::Matching(LetterFilter::default());
+        self.read(&all, false, |entry| {
+            is_pending |= earlier.admits(filter, entry, action)?;
+            Ok(())
+        })
+        .await?;
+        is_pending.then_some(()).ok_or_else(|| filter.no_match())
     }
 
     /// Publishes or applies the matching records. `by` names the user in the audit topic.
     pub(crate) async fn replay(self, filter: &Selection, by: &str) -> Result<Settled, Failure> {
-        self.check_turn(filter, true).await?;
+        self.check_turn(filter, Action::Replayed).await?;
         match self.owner {
             Owner::Source(source) => {
                 self.log.create(true).await?;
@@ -185,7 +211,7 @@ impl<'c> Queue<'c> {
 
     /// Discards the matching records. `by` names the user in the audit topic.
     pub(crate) async fn discard(self, filter: &Selection, by: &str) -> Result<Settled, Failure> {
-        self.check_turn(filter, false).await?;
+        self.check_turn(filter, Action::Discarded).await?;
         Ok(Settled::Discarded(match self.owner {
             Owner::Source(source) => source::discard(source, &self.log, filter, by).await?,
             Owner::Sink(sink, topics) => sink::discard(sink, topics, filter, by).await?,

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::repeats::Repeats;
 use super::source::{Auditor, Source, checkpoint_after_command, each};
-use super::{Entry, Selection, Settled, letters, none};
+use super::{Entry, Predecessors, Selection, Settled, letters};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::note;
@@ -118,8 +118,9 @@ impl<'c> Replay<'c> {
     }
 
     pub(super) async fn run(mut self, filter: &Selection) -> Result<Settled, Failure> {
+        let mut earlier = Predecessors::default();
         let news = self
-            .pass(|_, found| filter.takes(Entry::Source(found)))
+            .pass(move |found| earlier.admits(filter, Entry::Source(found), Action::Replayed))
             .await?;
         let audit_ends = news.audit_ends();
         // Before the handover, whose passes then skip what was just replayed.
@@ -145,7 +146,7 @@ impl<'c> Replay<'c> {
             )));
         }
         match (self.published, self.left) {
-            (0, 0) => Err(none()),
+            (0, 0) => Err(filter.no_match()),
             (0, left) => Err(super::all_blocked(left)),
             (count, blocked) => Ok(Settled::Replayed {
                 count,
@@ -158,12 +159,11 @@ impl<'c> Replay<'c> {
     /// Reads the pending letters once and publishes what `wanted` takes.
     async fn pass(
         &mut self,
-        wanted: impl Fn(&Self, &FoundLetter) -> bool,
+        mut wanted: impl FnMut(&FoundLetter) -> Result<bool, Failure>,
     ) -> Result<News, Failure> {
         let log = self.log.clone();
         let news = each(&log, false, async |found| {
-            let wanted = wanted(self, &found);
-            self.letter(&found.letter, wanted).await
+            self.letter(&found.letter, wanted(&found)?).await
         })
         .await?;
         self.note().await?;
@@ -333,9 +333,9 @@ impl<'c> Replay<'c> {
                 let holds: Vec<Audit> = freed.iter().map(hold).collect();
                 self.audits.write(&holds).await?;
             }
-            self.pass(|_, found| {
+            self.pass(|found| {
                 let aggregate = found.letter.aggregate.as_ref();
-                aggregate.is_some_and(|aggregate| freed.contains(aggregate))
+                Ok(aggregate.is_some_and(|aggregate| freed.contains(aggregate)))
             })
             .await?;
         }

@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use super::{Entry, Selection};
+use super::{Entry, Predecessors, Selection};
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::wall_clock_ms;
@@ -109,15 +109,16 @@ pub(super) async fn discard(
     log.create(true).await?;
     let mut audits = Auditor::open(source, by).await?;
     let mut audited = Vec::new();
+    let mut earlier = Predecessors::default();
     let news = each(log, false, async |found| {
-        if filter.takes(Entry::Source(&found)) {
+        if earlier.admits(filter, Entry::Source(&found), Action::Discarded)? {
             audited.push(audits.of(&found.letter, Action::Discarded));
         }
         Ok(())
     })
     .await?;
     if audited.is_empty() {
-        return Err(super::none());
+        return Err(filter.no_match());
     }
     audits.write(&audited).await?;
     checkpoint_after_command(source, log, news, audited.len()).await;
