@@ -75,6 +75,8 @@ fn main() {
         "tables",
         "incidents-source",
         "source-letters",
+        "source-pending",
+        "source-settled",
         "source-keys",
         "source-repair",
         "source-verify",

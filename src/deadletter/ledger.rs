@@ -7,14 +7,25 @@ use serde::{Deserialize, Serialize};
 use super::audit::{Action, Audit};
 use super::letter::LetterId;
 
+/// Dead-letter records, each with its partition and offset.
+pub(crate) type LetterPlaces = BTreeSet<(LetterId, i32, i64)>;
+
+/// The pending records that a listing has to read.
+#[derive(Debug)]
+pub(crate) struct LetterSample {
+    pub(crate) pending: usize,
+    pub(crate) oldest: LetterPlaces,
+    /// The last record of each partition, unless it is among the oldest.
+    pub(crate) newest: LetterPlaces,
+}
+
 /// Matches dead-letter records with their audit records, in whichever order the two arrive. As in
 /// [`Log::read`](super::Log::read), an audit record settles the earliest copy of its event.
 ///
 /// A [`LetterCheckpoint`](super::LetterCheckpoint) stores it, so the names of its fields are a stored format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger {
-    /// With partition and offset.
-    pending: BTreeSet<(LetterId, i32, i64)>,
+    pub(crate) pending: LetterPlaces,
     /// Replays and discards whose dead-letter record has not been read.
     unmatched: BTreeMap<LetterId, u32>,
 }
@@ -44,6 +55,21 @@ impl Ledger {
     pub(crate) fn pending(&self) -> impl ExactSizeIterator<Item = (i32, i64)> {
         let records = self.pending.iter();
         records.map(|&(_, partition, offset)| (partition, offset))
+    }
+
+    /// Picks the first `listed` pending records by partition and offset.
+    pub(crate) fn sample(&self, listed: usize) -> LetterSample {
+        let mut records: Vec<_> = self.pending.iter().copied().collect();
+        records.sort_unstable_by_key(|&(_, partition, offset)| (partition, offset));
+        let (oldest, rest) = records.split_at(listed.min(records.len()));
+        LetterSample {
+            pending: records.len(),
+            oldest: oldest.iter().copied().collect(),
+            newest: rest
+                .chunk_by(|one, next| one.1 == next.1)
+                .filter_map(|partition| partition.last().copied())
+                .collect(),
+        }
     }
 
     /// The number of entries in memory.
@@ -81,6 +107,28 @@ impl LetterTally {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sample_has_the_oldest_records_and_the_last_of_each_partition() {
+        let mut ledger = Ledger::default();
+        for (partition, offset) in [(1, 4), (0, 9), (0, 2), (1, 3), (0, 5), (0, 7)] {
+            let id = LetterId::of(&[&offset.to_string()]);
+            ledger.add(id, partition, offset);
+        }
+        for (listed, oldest, newest) in [
+            (2, vec![2, 5], vec![4, 9]),
+            (4, vec![2, 5, 7, 9], vec![4]),
+            (9, vec![2, 3, 4, 5, 7, 9], vec![]),
+        ] {
+            let sample = ledger.sample(listed);
+            assert_eq!(sample.pending, 6);
+            for (places, expected) in [(sample.oldest, oldest), (sample.newest, newest)] {
+                let mut offsets: Vec<i64> = places.iter().map(|place| place.2).collect();
+                offsets.sort_unstable();
+                assert_eq!(offsets, expected, "{listed}");
+            }
+        }
+    }
 
     /// A lower-case letter is a dead-letter record, and its capital is a replay or discard.
     #[test]

@@ -13,6 +13,7 @@ use tokio_util::sync::DropGuard;
 
 use super::audit::{Action, Audit};
 use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS};
+use super::ledger::LetterPlaces;
 use super::letter::{Letter, LetterId};
 use super::pending::PendingReader;
 use crate::common::check_result::Outcome;
@@ -309,6 +310,15 @@ impl Log {
         tokio::task::spawn_blocking(move || PendingReader::new(&log).read(&mut take))
             .await
             .map_err(|error| Failure::internal(format!("read {LETTERS}")).caused_by(error))?
+    }
+
+    /// Passes those of a source's letters at `places` that the topic still has to `take`. Blocks.
+    pub(crate) fn read_places(
+        &self,
+        places: &LetterPlaces,
+        take: &mut dyn FnMut(FoundLetter),
+    ) -> Result<(), Failure> {
+        PendingReader::new(self).read_places(places, take)
     }
 
     /// A source's newest checkpoint, if it is intact. Blocks.

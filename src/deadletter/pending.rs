@@ -9,13 +9,14 @@ use rdkafka::message::BorrowedMessage;
 use tracing::debug;
 
 use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS, TopicProgress};
+use super::ledger::LetterPlaces;
 use super::letter::{Letter, LetterId};
 use super::log::{AUDIT, FoundLetter, GROUP, LETTERS, Log, News, Unlike};
 use crate::common::error::Failure;
 use crate::common::record::{Record, wall_clock_ms};
 use crate::kafka::{EndOffsets, IfMissing, ReadEnd, StateReader};
 
-/// Each span needs a new client, so only the widest gaps between pending records are skipped.
+/// Each gap in a partition needs a new client, so only the widest gaps between pending records are skipped.
 const MAX_GAPS: usize = 15;
 /// A client prefetches about as many records.
 const MIN_GAP: i64 = 1_000;
@@ -46,19 +47,7 @@ impl<'a> PendingReader<'a> {
         self.read_audit(&mut news)?;
         let LetterCheckpoint { letters, tally, .. } = &mut news.progress;
         let ledger = &mut tally.ledger;
-        let known: BTreeSet<(i32, i64)> = ledger.pending().collect();
-        for (partition, span) in spans(&known) {
-            let mut reader = self.open(self.letters())?;
-            reader.limit_to(&BTreeMap::from([(partition, span)]));
-            reader.read_rest(&mut |record| {
-                self.count_record();
-                if known.contains(&(partition, record.offset()))
-                    && let Ok((id, letter)) = self.log.decode(record)
-                {
-                    take(pending_letter(record, id, letter));
-                }
-            })?;
-        }
+        self.read_places(&ledger.pending, take)?;
         let mut foreign = 0;
         self.read_new(
             self.letters(),
@@ -79,6 +68,30 @@ impl<'a> PendingReader<'a> {
             "read the pending dead letters"
         );
         Ok(news)
+    }
+
+    /// Passes those of `places` that the topic still has to `take`, in the order of each partition.
+    pub(super) fn read_places(
+        &self,
+        places: &LetterPlaces,
+        take: &mut dyn FnMut(FoundLetter),
+    ) -> Result<(), Failure> {
+        let offsets = places
+            .iter()
+            .map(|&(_, partition, offset)| (partition, offset));
+        for spans in spans(&offsets.collect()) {
+            let mut reader = self.open(self.letters())?;
+            reader.limit_to(&spans);
+            reader.read_rest(&mut |record| {
+                self.count_record();
+                if let Ok((id, letter)) = self.log.decode(record)
+                    && places.contains(&(id, record.partition(), record.offset()))
+                {
+                    take(pending_letter(record, id, letter));
+                }
+            })?;
+        }
+        Ok(())
     }
 
     /// The newest checkpoint, if both topics still have all that it covers.
@@ -258,27 +271,27 @@ fn pending_letter(record: &BorrowedMessage<'_>, id: LetterId, letter: Letter) ->
     }
 }
 
-/// A few ascending spans of offsets, each with its partition, that contain all `records`.
-fn spans(records: &BTreeSet<(i32, i64)>) -> Vec<(i32, Range<i64>)> {
-    let mut spans: Vec<(i32, Range<i64>)> = Vec::new();
+/// Spans of offsets that contain all `records`, for a few reads in a row. Each read has the next span of
+/// every partition.
+fn spans(records: &BTreeSet<(i32, i64)>) -> Vec<BTreeMap<i32, Range<i64>>> {
     let mut min_gap = MIN_GAP;
     loop {
-        let mut gaps = 0;
+        let mut reads: Vec<BTreeMap<i32, Range<i64>>> = Vec::new();
+        let mut index = 0;
+        let mut previous = None;
         for &(partition, offset) in records {
-            match spans.last_mut() {
-                Some((last, span)) if *last == partition && offset - span.end < min_gap => {
-                    span.end = offset + 1;
-                }
-                other => {
-                    gaps += usize::from(other.is_some_and(|(last, _)| *last == partition));
-                    spans.push((partition, offset..offset + 1));
-                }
+            index = match previous.replace((partition, offset)) {
+                Some(last) if last.0 == partition => index + usize::from(offset - last.1 > min_gap),
+                _ => 0,
+            };
+            if index == reads.len() {
+                reads.push(BTreeMap::new());
             }
+            reads[index].entry(partition).or_insert(offset..offset).end = offset + 1;
         }
-        if gaps <= MAX_GAPS {
-            return spans;
+        if reads.len() <= MAX_GAPS + 1 {
+            return reads;
         }
-        spans.clear();
         min_gap = min_gap.saturating_mul(2);
     }
 }
@@ -290,11 +303,15 @@ mod tests {
     #[test]
     fn spans_skip_only_a_few_wide_gaps() {
         let records = BTreeSet::from([(0, 3), (0, 900), (0, 50_000), (1, 7)]);
-        let expected = [(0, 3..901), (0, 50_000..50_001), (1, 7..8)];
+        let expected = [
+            BTreeMap::from([(0, 3..901), (1, 7..8)]),
+            BTreeMap::from([(0, 50_000..50_001)]),
+        ];
         assert_eq!(spans(&records), expected);
 
         let mut scattered: BTreeSet<(i32, i64)> = (0..100).map(|n| (0, n * 2_000)).collect();
         scattered.insert((0, 900_000));
-        assert_eq!(spans(&scattered), [(0, 0..198_001), (0, 900_000..900_001)]);
+        let expected = [0..198_001, 900_000..900_001].map(|span| BTreeMap::from([(0, span)]));
+        assert_eq!(spans(&scattered), expected);
     }
 }

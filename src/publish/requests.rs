@@ -8,6 +8,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::config::SnapshotRequest;
+use crate::deadletter::LetterSample;
 use crate::observability::{MarkedTable, StreamingGuard};
 use crate::source::tables::ComparisonResult;
 use crate::verify::changes::OldKeyDeletion;
@@ -21,6 +22,7 @@ const QUEUED_CALLS: usize = 16;
 pub(crate) struct SourceRequests {
     stream: Arc<Mutex<Option<mpsc::Sender<StreamCall>>>>,
     clearances: Arc<Mutex<Option<mpsc::Sender<Clearance>>>>,
+    letter_queries: Arc<Mutex<Option<mpsc::Sender<LetterQuery>>>>,
     verification: Arc<Notify>,
 }
 
@@ -58,6 +60,19 @@ impl SourceRequests {
         let (sender, calls) = mpsc::channel(QUEUED_CALLS);
         *self.clearances.lock() = Some(sender);
         calls
+    }
+
+    /// Asks the monitor of the dead letters what is pending now. `None` if there is no monitor, or it fails.
+    pub(crate) async fn letter_sample(&self) -> Option<LetterSample> {
+        let (query, answer) = oneshot::channel();
+        self.letter_queries.lock().as_ref()?.try_send(query).ok()?;
+        answer.await.ok()
+    }
+
+    pub(crate) fn accept_letter_queries(&self) -> mpsc::Receiver<LetterQuery> {
+        let (sender, queries) = mpsc::channel(QUEUED_CALLS);
+        *self.letter_queries.lock() = Some(sender);
+        queries
     }
 
     /// Asks the connector to run a background verification now, or right after the current one.
@@ -117,6 +132,8 @@ pub(crate) enum StreamRequest {
 }
 
 pub(crate) type StreamCall = (StreamRequest, oneshot::Sender<SnapshotReceipt>);
+
+pub(crate) type LetterQuery = oneshot::Sender<LetterSample>;
 
 /// A request to a running outbox, with the id of [`StreamRequest::ClearPossibleLosses`].
 pub(crate) type Clearance = (Option<String>, oneshot::Sender<SnapshotReceipt>);

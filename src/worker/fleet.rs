@@ -160,6 +160,13 @@ impl Fleet {
         self.member(name)?.requests.clearances()
     }
 
+    /// The request channels of connector `name`. They are closed if the fleet has no such connector.
+    pub(crate) fn requests(&self, name: &str) -> SourceRequests {
+        self.member(name)
+            .map(|member| member.requests)
+            .unwrap_or_default()
+    }
+
     /// Asks connector `name` to run a background verification, if the fleet has that connector.
     pub(crate) fn request_verification(&self, name: &str) {
         if let Some(member) = self.member(name) {
@@ -345,12 +352,13 @@ impl Supervisor {
     fn new(fleet: &Fleet, assignment: Assignment, paused: bool) -> Self {
         let telemetry = assignment.report_to(&fleet.observability);
         let memory = SourceMemory::new(&telemetry);
+        let requests = SourceRequests::default();
         let mut supervisor = Self {
-            dlq_monitor: assignment.monitor_dlq(&telemetry, &memory),
+            dlq_monitor: assignment.monitor_dlq(&telemetry, &memory, &requests),
             failure_monitor: None,
             keeps_running: fleet.keeps_running,
             telemetry,
-            requests: SourceRequests::default(),
+            requests,
             memory,
             assignment,
             members: Arc::clone(&fleet.members),
@@ -427,7 +435,8 @@ impl Supervisor {
                 self.observability.forget(&self.telemetry);
                 self.telemetry = assignment.report_to(&self.observability);
                 self.memory = SourceMemory::new(&self.telemetry);
-                self.dlq_monitor = assignment.monitor_dlq(&self.telemetry, &self.memory);
+                self.dlq_monitor =
+                    assignment.monitor_dlq(&self.telemetry, &self.memory, &self.requests);
                 self.requests.discard_verification_request();
                 self.assignment = *assignment;
                 if !stopped {
@@ -612,7 +621,12 @@ impl Assignment {
         error_span!("connector", name = self.connector.name())
     }
 
-    fn monitor_dlq(&self, telemetry: &Telemetry, memory: &SourceMemory) -> Option<Monitor> {
+    fn monitor_dlq(
+        &self,
+        telemetry: &Telemetry,
+        memory: &SourceMemory,
+        requests: &SourceRequests,
+    ) -> Option<Monitor> {
         let _span = self.span().entered();
         Monitor::start(
             &self.worker,
@@ -620,6 +634,7 @@ impl Assignment {
             &self.definition,
             telemetry,
             &memory.losses,
+            requests.accept_letter_queries(),
         )
     }
 

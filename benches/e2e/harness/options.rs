@@ -25,6 +25,8 @@ const PARTS: &[&str] = &[
     "tables",
     "incidents-source",
     "source-letters",
+    "source-pending",
+    "source-settled",
     "source-keys",
     "source-repair",
     "source-verify",

@@ -1,6 +1,7 @@
 //! What an operator of a source needs during an incident, each at a usual size and at ten times that.
 
 mod change_events;
+mod letter_page;
 mod lost_events;
 mod outbox;
 
@@ -23,12 +24,24 @@ struct Incident {
     measure: fn(&Stage, u64),
 }
 
-const INCIDENTS: [Incident; 7] = [
+const INCIDENTS: &[Incident] = &[
     Incident {
         name: "source-letters",
         usual_size: 10_000,
         unit: "settled dead letters",
         measure: outbox::list_letters,
+    },
+    Incident {
+        name: "source-pending",
+        usual_size: 10_000,
+        unit: "pending dead letters",
+        measure: letter_page::look_and_replay,
+    },
+    Incident {
+        name: "source-settled",
+        usual_size: 10_000,
+        unit: "settled dead letters",
+        measure: letter_page::look_after_discard,
     },
     Incident {
         name: "source-keys",

@@ -20,7 +20,7 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(60);
 /// The aggregate type of [`Outbox::topic`].
 const HEALTHY: &str = "order";
 /// An aggregate type that is no valid topic name.
-const POISON: &str = "not a topic";
+pub(super) const POISON: &str = "not a topic";
 
 /// `dlq list` of a few pending letters, against the same before any letter was settled.
 pub(super) fn list_letters(stage: &Stage, settled: u64) {
@@ -131,7 +131,7 @@ pub(super) fn locate_and_resend(stage: &Stage, events: u64) {
 }
 
 /// An empty outbox that accepts [`POISON`], with its topic and its slot.
-fn create(stage: &Stage) -> Outbox {
+pub(super) fn create(stage: &Stage) -> Outbox {
     let scene = Scene::bare(
         "incident",
         Arc::clone(&stage.scene.postgres),

@@ -22,9 +22,11 @@ pub(crate) use turn::EarlierLetters;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
+use crate::common::text::rfc3339_millis;
 use crate::config::{Config, Connector, DeadLetters, SinkConnector, Worker};
 use crate::deadletter::{Action, DiscardedLetters, LetterId, Log};
 use crate::mark::mark_published;
+use crate::publish::requests::SourceRequests;
 use crate::sink::visit_letters;
 use replay::Replay;
 use source::Source;
@@ -229,18 +231,29 @@ fn log_of(connector: &Connector) -> Option<(Log, &DeadLetters)> {
     Some((Log::new(connector.name(), topics, producer), topics))
 }
 
-/// Passes the summary of each pending record to `take`, without the aggregate id, which is a key.
-///
-/// # Errors
-/// The dead-letter topic is not configured or cannot be read.
-pub(crate) async fn waiting_letters(
-    config: &Config,
-    mut take: impl FnMut(serde_json::Value),
-) -> Result<(), Failure> {
-    let queue = Queue::of(config)?;
-    let may_reorder =
-        matches!(queue.owner, Owner::Sink(sink, _) if crate::sink::replay_may_reorder(sink));
-    let visit = |entry: Entry<'_>, earlier: Earlier| {
+/// The maximum number of dead-letter records in a listing. Further records are only counted.
+const MAX_LISTED_RECORDS: usize = 100;
+
+/// A connector's pending dead-letter records, which have been neither replayed nor discarded.
+#[derive(Debug, Default, serde::Serialize)]
+pub(crate) struct WaitingLetters {
+    /// The total number of pending dead-letter records.
+    pub(crate) waiting: usize,
+    /// Summaries of the oldest pending dead-letter records, without keys and payloads.
+    pub(crate) letters: Vec<serde_json::Value>,
+    /// The timestamp of the newest pending dead-letter record. A client passes it to a replay or
+    /// discard to exclude records that arrived after the listing.
+    pub(crate) until: Option<String>,
+}
+
+impl WaitingLetters {
+    /// Leaves out the aggregate id, which is a key.
+    fn add(&mut self, entry: Entry<'_>, earlier: Earlier, may_reorder: bool) {
+        self.waiting += 1;
+        self.until = self.until.take().max(Some(rfc3339_millis(entry.time_ms())));
+        if self.letters.len() == MAX_LISTED_RECORDS {
+            return;
+        }
         let mut summary = entry.summary();
         if let Some(summary) = summary.as_object_mut() {
             summary.shift_remove("aggregate");
@@ -254,9 +267,43 @@ pub(crate) async fn waiting_letters(
         if let Entry::Sink(_) = entry {
             summary["replay_may_reorder"] = (may_reorder && entry.aggregate().is_some()).into();
         }
-        take(summary);
-    };
-    queue.read_pending(visit).await
+        self.letters.push(summary);
+    }
+}
+
+/// Lists the pending records. It reads the whole queue unless a source's monitor names them. Blocks.
+///
+/// # Errors
+/// The dead-letter topic is not configured or cannot be read.
+pub(crate) async fn waiting_letters(
+    config: &Config,
+    requests: &SourceRequests,
+) -> Result<WaitingLetters, Failure> {
+    let queue = Queue::of(config)?;
+    if let Owner::Source(_) = queue.owner
+        && let Some(sample) = requests.letter_sample().await
+    {
+        let mut list = WaitingLetters::default();
+        let mut earlier = Predecessors::default();
+        for places in [&sample.oldest, &sample.newest] {
+            queue.log.read_places(places, &mut |found| {
+                let entry = Entry::Source(&found);
+                list.add(entry, earlier.add(entry), false);
+            })?;
+        }
+        // Otherwise, the topic has lost records of which the monitor does not know yet.
+        if list.waiting == sample.oldest.len() + sample.newest.len() {
+            list.waiting = sample.pending;
+            return Ok(list);
+        }
+    }
+    let may_reorder =
+        matches!(queue.owner, Owner::Sink(sink, _) if crate::sink::replay_may_reorder(sink));
+    let mut list = WaitingLetters::default();
+    queue
+        .read_pending(|entry, earlier| list.add(entry, earlier, may_reorder))
+        .await?;
+    Ok(list)
 }
 
 impl fmt::Display for Settled {

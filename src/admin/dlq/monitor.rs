@@ -1,7 +1,8 @@
 //! Counts a connector's pending dead-letter records, and notices when Kafka loses them.
 //!
 //! The count comes from the two topics alone, so it covers every task, process and command. They are read
-//! once, and then from the last offsets. Only a deletion makes the monitor read them again in full.
+//! once, and then from the last offsets. Only a deletion makes the monitor read them again in full. A listing
+//! of a source's queue makes the monitor read on at once, and then reads only the records that it shows.
 //!
 //! A source's monitor begins at the last checkpoint, and writes the next one. The commands alone would not
 //! do, because the running connector adds an audit record for each aggregate that they release.
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::info;
@@ -29,6 +31,7 @@ use crate::kafka::{Offsets, ScanStart, ScannedPartition};
 use crate::observability::{DeadLetterOutcomes, Telemetry};
 use crate::offset::PossibleLosses;
 use crate::outbound::credentials::{CredentialSource, Credentials};
+use crate::publish::requests::LetterQuery;
 use crate::sink::{self, LostReplays};
 
 /// Short enough to keep the shared Kafka client, so that idle topics cost no new connection.
@@ -56,6 +59,7 @@ impl Monitor {
         definition: &Definition,
         telemetry: &Telemetry,
         losses: &PossibleLosses,
+        queries: mpsc::Receiver<LetterQuery>,
     ) -> Option<Self> {
         let (errors, credentials) = match connector {
             Connector::Source(source) => (&source.errors, Credentials::of_source(worker, source)),
@@ -78,8 +82,9 @@ impl Monitor {
             replay_counter: ReplayCounter::new(telemetry),
             no_checkpoint_until: Instant::now(),
         };
-        let thread =
-            crate::common::background::spawn("dlq-monitor", async move || counter.run().await);
+        let thread = crate::common::background::spawn("dlq-monitor", async move || {
+            counter.run(queries).await
+        });
         let thread = thread.map_err(|failure| telemetry.dead_letters_pending(Err(&failure)));
         Some(Self {
             _stop_on_drop: [thread.ok()?, cancel.drop_guard()],
@@ -118,7 +123,8 @@ struct Seen {
 }
 
 impl Counter {
-    async fn run(mut self) {
+    async fn run(mut self, mut queries: mpsc::Receiver<LetterQuery>) {
+        let mut query: Option<LetterQuery> = None;
         let mut pause = INTERVAL;
         let mut has_failed = false;
         if let (Connector::Sink(_), Some(log)) = (self.connector.clone(), self.log()) {
@@ -137,6 +143,10 @@ impl Counter {
                 info!("cannot count the pending dead-letter records: {failure}");
             }
             has_failed = count.is_err();
+            if let (Some(query), false) = (query.take(), has_failed) {
+                // The request may have timed out.
+                let _ = query.send(self.seen.tally.ledger.sample(super::MAX_LISTED_RECORDS));
+            }
             // One checkpoint after a burst of audit records is enough.
             if !has_failed && audit_records == self.seen.audit_records {
                 self.checkpoint_if_due(&log).await;
@@ -153,7 +163,10 @@ impl Counter {
                 }
                 _ => INTERVAL / 2,
             };
-            sleep(pause.max(INTERVAL)).await;
+            query = tokio::select! {
+                () = sleep(pause.max(INTERVAL)) => None,
+                Some(query) = queries.recv() => Some(query),
+            };
         }
     }
 

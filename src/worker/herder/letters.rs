@@ -1,32 +1,15 @@
 //! Lists, replays and discards dead-letter records for the REST API and the web UI.
 
-use serde::Serialize;
-use serde_json::Value;
 use tokio::time::timeout;
 
 use super::claim::Claim;
 use super::offsets::run_local_on_thread;
 use super::{ConfigStore, Herder, REQUEST_TIMEOUT, Refusal, find};
-use crate::admin::dlq::{Queue, Selection, Settled, waiting_letters};
+use crate::admin::dlq::{Queue, Selection, Settled, WaitingLetters, waiting_letters};
 use crate::common::error::Failure;
 use crate::common::text::and_more;
 use crate::config::{Config, Definition};
 use crate::observability::OperatorAction;
-
-/// The maximum number of dead-letter records in a listing. Further records are only counted.
-const MAX_LISTED_RECORDS: usize = 100;
-
-/// A connector's pending dead-letter records, which have been neither replayed nor discarded.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct WaitingLetters {
-    /// The total number of pending dead-letter records.
-    pub(crate) waiting: usize,
-    /// Summaries of the oldest pending dead-letter records, without keys and payloads.
-    pub(crate) letters: Vec<Value>,
-    /// The timestamp of the newest pending dead-letter record. A client passes it to a replay or
-    /// discard to exclude records that arrived after the listing.
-    pub(crate) until: Option<String>,
-}
 
 /// An operator's decision about pending dead-letter records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,18 +28,9 @@ impl Herder {
     /// time.
     pub(crate) async fn letters(&self, name: &str) -> Result<WaitingLetters, Refusal> {
         let definition = self.definition_of(name)?;
+        let requests = self.fleet.requests(name);
         let reading = run_local_on_thread(move || async move {
-            let mut found = WaitingLetters::default();
-            waiting_letters(&resolved(&definition).await?, |letter| {
-                found.waiting += 1;
-                let time = letter["time"].as_str().map(str::to_owned);
-                found.until = time.max(found.until.take());
-                if found.letters.len() < MAX_LISTED_RECORDS {
-                    found.letters.push(letter);
-                }
-            })
-            .await?;
-            Ok(found)
+            waiting_letters(&resolved(&definition).await?, &requests).await
         });
         timeout(REQUEST_TIMEOUT, reading).await.unwrap_or_else(|_| {
             let text = "timed out reading the dead-letter topic; \"walpost dlq list\" waits longer";

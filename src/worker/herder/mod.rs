@@ -41,7 +41,7 @@ pub(crate) use crate::common::state::{ConnectorState as State, Target};
 pub(crate) use answers::{Info, Kind, Refusal, Status, TaskId};
 pub(crate) use answers::{InstanceStatus, TaskStatus};
 pub(crate) use brokers::KafkaOutage;
-pub(crate) use letters::{LetterAction, WaitingLetters};
+pub(crate) use letters::LetterAction;
 pub(crate) use locate::EventSearchResult;
 pub(crate) use old_keys::DeletedOldKeys;
 pub(crate) use snapshots::receipt_message;

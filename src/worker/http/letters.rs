@@ -11,7 +11,8 @@ use super::bodies;
 use super::connect::{Answer, PathParams};
 use super::request_body::Body;
 use super::users::AuthenticatedUser;
-use crate::worker::herder::{Herder, LetterAction, Refusal, WaitingLetters};
+use crate::admin::dlq::WaitingLetters;
+use crate::worker::herder::{Herder, LetterAction, Refusal};
 
 pub(super) fn routes() -> Router<Herder> {
     Router::new()

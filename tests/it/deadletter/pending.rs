@@ -6,6 +6,7 @@ use super::queue::{dlq, listed, poison, start_with, tolerant, topic};
 use crate::sink::{self, Writer, expect_effects};
 use crate::support::advice::{Step, paste};
 use crate::support::codes::KAFKA_OUTAGE;
+use crate::support::connector::write_files;
 use crate::support::consumer::numbers;
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, http, wait};
@@ -99,6 +100,62 @@ fn one_record_is_discarded_and_its_followers_are_replayed_in_order() {
             status["connectors"][0]["topics"][scene.topic("order")]["events"] == 3
         },
     );
+    walpost.stop();
+}
+
+#[test]
+fn a_list_reads_no_queue_and_is_never_stale() {
+    const QUEUE_READ: &str = "read the pending dead letters";
+    let mut scene = Scene::new("pending");
+    let connector = tolerant(&scene);
+    let files = write_files(&scene.worker(), &[&connector]);
+    let log = [("WALPOST_LOG", "info,walpost::deadletter=debug")];
+    let mut walpost = Walpost::start_files(files, &log)
+        .allowing("goes to the dead-letter topic")
+        .allowing("are lost");
+    walpost.wait_streaming();
+    poison(&mut scene, "a", 1);
+    scene.events("order", "a", 2, 130);
+    wait_pending(&mut walpost, 130);
+    poison(&mut scene, "b", 131);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    let path = path(&mut walpost);
+    let reads = walpost.log().matches(QUEUE_READ).count();
+
+    let list = walpost.get(&path).json();
+    let all = listed(&scene, &connector, &[]);
+    assert_eq!(list["waiting"], 131);
+    assert_eq!(list["until"], all[130]["time"]);
+    let letters = list["letters"].as_array().unwrap();
+    assert_eq!(letters.len(), 100);
+    for (index, letter) in letters.iter().enumerate() {
+        assert_eq!(letter["letter"], all[index]["letter"]);
+        assert_eq!(letter["blocked"], index > 0);
+    }
+    assert_eq!(walpost.log().matches(QUEUE_READ).count(), reads);
+
+    let id = format!("--id={}", all[0]["event_id"].as_str().unwrap());
+    dlq(&scene, &connector, &["discard", &id]).expect(0);
+    let list = walpost.get(&path).json();
+    assert_eq!(list["waiting"], 130);
+    assert_eq!(list["letters"][0]["letter"], all[1]["letter"]);
+    assert_eq!(list["letters"][0]["blocked"], false);
+
+    post(
+        &mut walpost,
+        "replay",
+        &only(&list["letters"][0]),
+        (200, "replayed 1"),
+    );
+    assert_eq!(walpost.get(&path).json()["waiting"], 129);
+    assert_eq!(walpost.log().matches(QUEUE_READ).count(), reads + 1);
+
+    scene.kafka.delete_records(&topic(&scene), 0, 120);
+    let list = walpost.get(&path).json();
+    assert_eq!(list["waiting"], 11);
+    assert_eq!(list["letters"][0]["letter"], all[120]["letter"]);
+    walpost.wait_complaint(&["118 pending dead-letter records are lost"]);
     walpost.stop();
 }
 
