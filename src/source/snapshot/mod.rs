@@ -29,8 +29,8 @@ use crate::config::{Database, Pattern, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Cell, Column, Span, Tuple};
 use crate::postgres::{
-    BACKEND, BlockingWatch, Connection, Doing, NamedRow, Purpose, Session, TextRow, identifier,
-    number, sqlstate, unexpected_tag,
+    BACKEND, BlockingWatch, Connection, Doing, LockTimeout, NamedRow, Purpose, Session, TextRow,
+    identifier, number, sqlstate, unexpected_tag,
 };
 use locks::{
     LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
@@ -47,6 +47,9 @@ use sorted_reads::SortedRead;
 /// the oldest id that was open at the end, so it can exceed `xmax`, and the rows of those savepoints lie in between.
 pub(super) const FIRST_UNSEEN_XID: &str = "greatest(txid_snapshot_xmin(txid_current_snapshot()), \
     txid_snapshot_xmax(txid_current_snapshot()))";
+
+/// How many tables and partitions one search for rows locks at most.
+const TABLES_PER_SEARCH: usize = 100;
 
 /// The rows of all outbox tables at one moment.
 pub(crate) struct SnapshotReader {
@@ -75,6 +78,8 @@ pub(crate) struct SnapshotReader {
     pub(crate) ignores_rewrites: bool,
     /// Set for a sample, whose reader would look up every announced table in the catalog.
     pub(crate) omits_empty_tables: bool,
+    /// No search for rows begins before so many tables are done.
+    next_search: usize,
     /// Each table is locked before its statement runs, and released after its rows.
     locks_each_table: bool,
     locks: SnapshotLocks,
@@ -237,6 +242,7 @@ impl SnapshotReader {
             releases_locks: false,
             ignores_rewrites: false,
             omits_empty_tables: false,
+            next_search: 1,
             locks_each_table: false,
             locks: SnapshotLocks::default(),
             blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
@@ -441,10 +447,51 @@ impl SnapshotReader {
             return Ok(true);
         }
         self.check_last_table().await?;
+        // A table that was not announced had no rows, and thousands more may follow.
+        if self.omits_empty_tables && self.current.announced == 0 {
+            self.skip_empty_tables().await?;
+        }
         if self.locks_each_table && self.lock_next_table().await? == Some(LockOutcome::Busy) {
             return Ok(true);
         }
         self.read_next_table().await
+    }
+
+    /// Skips to the next table that has rows, or a statement of the operator's.
+    async fn skip_empty_tables(&mut self) -> Result<(), Failure> {
+        while self.progress.tables_done >= self.next_search {
+            let mut cases = Vec::new();
+            let mut locks = 0;
+            for (table, sql) in &self.waiting {
+                locks += table.with_partitions().count();
+                if locks > TABLES_PER_SEARCH || self.overridden.contains(&table.oid) {
+                    break;
+                }
+                cases.push(format!("WHEN EXISTS ({sql}) THEN {}", cases.len()));
+            }
+            if cases.is_empty() {
+                break;
+            }
+            let timeout = LockTimeout::Short.for_transaction();
+            let search = cases.join(" ");
+            let sql = format!("{RELEASE_LOCKS}; {timeout}; SELECT CASE {search} END");
+            let with_rows: Option<usize> = match self.query("search for rows", &sql).await {
+                Ok(rows) => first(&rows, 0).and_then(|index| index.parse().ok()),
+                Err(failure) if sqlstate(&failure).is_none() => return Err(failure),
+                // A locked or unreadable table must only matter if the sample reaches it, so these are read one by one.
+                Err(_) => {
+                    self.next_search = self.progress.tables_done + cases.len();
+                    break;
+                }
+            };
+            for _ in 0..with_rows.unwrap_or(cases.len()) {
+                self.skip_table();
+            }
+            if with_rows.is_some() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Sends the next table's statement; `false` if there is none.
