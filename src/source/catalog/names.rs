@@ -48,7 +48,10 @@ impl Catalog<'_> {
     }
 
     /// The columns of these tables, by OID.
-    async fn column_names(self, tables: &[Table]) -> Result<HashMap<u32, Vec<String>>, Failure> {
+    pub(crate) async fn column_names(
+        self,
+        tables: &[Table],
+    ) -> Result<HashMap<u32, Vec<String>>, Failure> {
         let mut names = HashMap::new();
         let mut unlisted = Vec::new();
         for table in tables {

@@ -1,6 +1,6 @@
 //! Recognizes a copy of an excluded table by the names of its columns.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
@@ -27,16 +27,14 @@ pub(super) async fn read_excluded_columns(
     {
         return Ok(excluded);
     }
-    let partitions: HashSet<TableName> = catalog
-        .all_tables_with_foreign()
-        .await?
-        .into_iter()
-        .filter(|table| !table.ancestors.is_empty())
-        .map(|table| table.name)
-        .collect();
-    for (name, columns) in catalog.names(true).await?.tables {
-        if !columns.is_empty() && filter.excludes(&name.0, &name.1) && !partitions.contains(&name) {
-            excluded.insert(hash_of_columns(columns.iter()), name);
+    let mut tables = catalog.all_tables_with_foreign().await?;
+    tables.retain(|table| {
+        table.ancestors.is_empty() && filter.excludes(&table.name.0, &table.name.1)
+    });
+    let columns = catalog.column_names(&tables).await?;
+    for table in tables {
+        if let Some(names) = columns.get(&table.oid).filter(|names| !names.is_empty()) {
+            excluded.insert(hash_of_columns(names.iter()), table.name);
         }
     }
     Ok(excluded)
