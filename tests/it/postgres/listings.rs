@@ -117,3 +117,26 @@ fn preview_does_not_look_up_the_empty_tables_before_its_rows() {
     );
     assert_eq!(lookups, 2);
 }
+
+#[test]
+fn preview_searches_empty_tables_together_and_waits_for_no_table_after_its_rows() {
+    let mut scene = Scene::bare("listings", logging_postgres(), Kafka::shared());
+    for number in 100..350 {
+        scene.sql(&format!("create table t{number} (id int primary key)"));
+    }
+    scene.sql("insert into t320 values (1); insert into t330 values (2), (3)");
+    let connector = connector(&scene).set("table.include.list", "public.t.*");
+    let words = ["preview", "--rows", "2"];
+    let rows = ["public.t320", "public.t330"];
+    run_files(&words, &scene.worker(), &[&connector])
+        .expect(0)
+        .says(&rows);
+    // The first two tables, those with rows, and the one between them that begins a search.
+    assert_eq!(count(&scene, &[""], "SET LOCAL row_security = false"), 5);
+
+    let mut migration = scene.connect();
+    migration.batch_execute("begin; lock t340").unwrap();
+    run_files(&words, &scene.worker(), &[&connector])
+        .expect(0)
+        .says(&rows);
+}
