@@ -29,6 +29,7 @@ mod incidents_source;
 mod latency;
 mod marking;
 mod memory;
+mod migrations;
 mod offsets;
 mod read_back;
 mod reconcile;
@@ -84,6 +85,8 @@ fn main() {
         "source-skip",
         "source-locate",
         "catalog",
+        "withheld",
+        "comparisons",
         "offsets",
         "footprint",
         "changes",
@@ -145,6 +148,12 @@ fn main() {
     incidents_source::measure(&stage, &options);
     if options.part("catalog") {
         catalog::measure(&stage, &options);
+    }
+    if options.part("withheld") {
+        migrations::withheld(&stage, &options);
+    }
+    if options.part("comparisons") {
+        migrations::comparisons(&options);
     }
     if options.part("offsets") {
         offsets::measure(&stage, &options);

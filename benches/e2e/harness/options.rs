@@ -35,6 +35,8 @@ const PARTS: &[&str] = &[
     "source-locate",
     "scale",
     "catalog",
+    "withheld",
+    "comparisons",
     "offsets",
     "footprint",
     "recovery",

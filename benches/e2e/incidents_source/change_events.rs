@@ -1,6 +1,5 @@
 //! The incidents of change events: repairs of many keys, and commands on many tables.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -16,8 +15,6 @@ use crate::tables::Tables;
 const ROWS_PER_KEY: u64 = 20;
 const KEYS_TARGET: f64 = 3.0;
 const VERIFY_TARGET: f64 = 2.0;
-/// What `preview` prints by default.
-const PREVIEW_ROWS: usize = 10;
 
 /// `snapshot --keys` and `verify --repair`, against `walpost snapshot` of the whole table.
 pub(super) fn repair_keys(stage: &Stage, keys: u64) {
@@ -95,24 +92,6 @@ pub(super) fn verify_tables(stage: &Stage, count: u64) {
     walpost.stop();
 }
 
-/// `preview` of all tables, against one of only as many tables as it prints rows.
-pub(super) fn preview_tables(stage: &Stage, count: u64) {
-    let tables = Tables::on(
-        Arc::clone(&stage.scene.postgres),
-        Arc::clone(&stage.scene.kafka),
-        usize::try_from(count).unwrap(),
-    );
-    let all = tables.connector();
-    let few = all.clone().set("table.include.list", "public.t[0-9]");
-    let baseline = seconds(|| preview(&tables.scene, &few));
-    println!("preview of {PREVIEW_ROWS} of the tables: {baseline:.2} s");
-    let time = seconds(|| preview(&tables.scene, &all));
-    println!(
-        "preview of all tables: {time:.2} s: {:.1} times (target: it stops once it has its rows)",
-        time / baseline
-    );
-}
-
 /// Returns after the initial snapshot.
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
     let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing_any_warning();
@@ -135,16 +114,6 @@ fn verify(scene: &Scene, connector: &Connector, options: &[&str], verdict: &str)
     let result = finished.expect(0).json();
     assert_eq!(result["verdict"], verdict, "{result}");
     result
-}
-
-fn preview(scene: &Scene, connector: &Connector) {
-    let words = ["preview", "--format", "json"];
-    let printed = run_files(&words, &scene.worker(), &[connector]).expect(0);
-    assert_eq!(printed.stdout.lines().count(), PREVIEW_ROWS, "{printed:?}");
-    for line in printed.stdout.lines() {
-        let record: Value = serde_json::from_str(line).unwrap();
-        assert!(record["topic"].is_string(), "{record}");
-    }
 }
 
 /// In seconds, of all the server's processes so far.

@@ -4,6 +4,7 @@ mod change_events;
 mod letter_page;
 mod lost_events;
 mod outbox;
+mod preview;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -65,7 +66,7 @@ const INCIDENTS: &[Incident] = &[
         name: "source-preview",
         usual_size: 300,
         unit: "tables",
-        measure: change_events::preview_tables,
+        measure: preview::count_statements,
     },
     Incident {
         name: "source-skip",
