@@ -45,7 +45,7 @@ pub(super) const BETWEEN_COMPARISONS: Duration = Duration::from_secs(2);
 const MAX_OWED_PAUSE: Duration = Duration::from_secs(3_600);
 
 /// How many tables share a comparison at most.
-const MAX_TABLES: usize = 100;
+const MAX_TABLES: usize = 1_000;
 
 /// The delay doubles each time, so these take about 40 minutes.
 const MAX_RETRIES: u32 = 8;
