@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::common::text::counted;
 use crate::config::syntax::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
 use crate::config::{Config, SnapshotRequest, SourceConnector};
@@ -216,7 +217,7 @@ async fn takes_unlocated_keys(
     if plan.tree.as_ref().is_none_or(|it| !it.has_root_key) {
         return Ok(true);
     }
-    let overlap = |name: &(String, String)| KeyOverlap::of(connector, plan, name);
+    let overlap = |name: &TableName| KeyOverlap::of(connector, plan, name);
     if let [_, siblings @ ..] = &target.tables[..]
         && !siblings.is_empty()
     {

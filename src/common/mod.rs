@@ -27,6 +27,7 @@ pub(crate) mod redact;
 pub(crate) mod sabotage;
 pub(crate) mod shell;
 pub(crate) mod state;
+pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod tls;
 pub(crate) mod url;

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::letter::{Body, Cause, ErrorStage, Kept, Letter, RowOperation};
 use crate::common::lsn::{CommitInfo, Lsn};
+use crate::common::table::TableName;
 use crate::postgres::row::{Cell, Column};
 use crate::source::row::Relation;
 
@@ -45,8 +46,8 @@ impl Letter {
                 old,
             } => {
                 put("operation", json!(operation.label()));
-                put("schema", json!(relation.schema));
-                put("table", json!(relation.table));
+                put("schema", json!(relation.name.schema));
+                put("table", json!(relation.name.table));
                 put("oid", json!(relation.oid));
                 put(
                     "replica_identity",
@@ -223,8 +224,7 @@ impl<'a> Object<'a> {
         };
         let relation = Relation {
             oid: self.number("oid")?,
-            schema: self.text("schema")?.to_owned(),
-            table: self.text("table")?.to_owned(),
+            name: TableName::new(self.text("schema")?, self.text("table")?),
             replica_identity: match self.text("replica_identity")?.as_bytes() {
                 [identity] => *identity,
                 _ => return Err(Unreadable("replica_identity")),

@@ -1,13 +1,13 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::common::table::TableName;
 use crate::postgres::row::Tuple;
 
 fn relation(columns: usize) -> Relation {
     Relation {
         oid: 16_384,
-        schema: "public".to_owned(),
-        table: "outbox".to_owned(),
+        name: TableName::new("public", "outbox"),
         replica_identity: b'd',
         columns: (0..columns)
             .map(|at| Column {

@@ -237,8 +237,8 @@ impl Letter {
                 old,
             } => {
                 part(operation.label().as_bytes());
-                part(relation.schema.as_bytes());
-                part(relation.table.as_bytes());
+                part(relation.name.schema.as_bytes());
+                part(relation.name.table.as_bytes());
                 // A snapshot taken again stands at another position.
                 if *operation != RowOperation::Read {
                     part(&self.lsn.as_u64().to_be_bytes());
@@ -272,7 +272,7 @@ impl Letter {
     /// `schema.table`; `None` for a logical message.
     pub(crate) fn table(&self) -> Option<String> {
         match &self.body {
-            Body::Row { relation, .. } => Some(format!("{}.{}", relation.schema, relation.table)),
+            Body::Row { relation, .. } => Some(relation.name.to_string()),
             Body::Message { .. } => None,
         }
     }

@@ -98,7 +98,7 @@ pub(super) async fn compare_publications(
     let mut others = BTreeSet::new();
     for table in catalog.tables(&lacking).await? {
         let name = if table.is_visible {
-            table.name.1.clone()
+            table.name.table.clone()
         } else {
             table.label()
         };
@@ -132,9 +132,7 @@ pub(super) async fn change_event_topics(
     connector: &SourceConnector,
 ) -> Result<BTreeSet<String>, Failure> {
     let tables = Catalog::new(session).all_tables().await?;
-    let topics = tables
-        .iter()
-        .map(|table| raw_topic(connector, &table.name.0, &table.name.1));
+    let topics = tables.iter().map(|table| raw_topic(connector, &table.name));
     Ok(topics.chain([message_topic(connector)]).collect())
 }
 

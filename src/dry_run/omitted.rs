@@ -22,6 +22,7 @@ use super::display;
 use super::live::{may_be_outbox, router_columns};
 use super::report::sample;
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::{Renamed, SourceConnector, Worker};
 use crate::offset::{Own, OwnTables, is_complete};
 use crate::postgres::Session;
@@ -73,7 +74,7 @@ impl OmittedTables {
             ..Self::default()
         };
         let given_up = inventory.given_up.iter();
-        let mut lost: BTreeSet<_> = given_up.map(|name| label(&name.0, &name.1)).collect();
+        let mut lost: BTreeSet<_> = given_up.map(TableName::to_string).collect();
         // Another connector may share the publication.
         let knows_all = !stored.is_empty() && is_complete(&stored);
         let mut tables = catalog.all_tables().await?;
@@ -84,9 +85,7 @@ impl OmittedTables {
             lost.extend(stored.contains_key(&table.oid).then(|| table.label()));
             let is_outbox = may_be_outbox(connector, &publication, &table);
             omitted.outboxes.extend(is_outbox.then_some(table.oid));
-            omitted
-                .tables
-                .insert(table.oid, Own::Table(table.name.0, table.name.1));
+            omitted.tables.insert(table.oid, Own::Table(table.name));
         }
         let difference = (!lost.is_empty()).then(|| {
             Cause::new(
@@ -103,7 +102,7 @@ impl OmittedTables {
     /// The tables that the stream must know by OID: the omitted ones, and the file's, which may be renamed.
     pub(super) fn streamed(&self) -> OwnTables {
         let mut tables = self.listed.clone();
-        tables.retain(|_, own| matches!(own, Own::Table(..)));
+        tables.retain(|_, own| matches!(own, Own::Table(_)));
         tables.extend(self.tables.clone());
         tables
     }
@@ -129,7 +128,7 @@ impl OmittedTables {
         let lineage = Catalog::new(session).lineage(oid).await?;
         let has_ancestor_in = |of: &OwnTables| lineage.iter().any(|it| of.contains_key(&it.oid));
         if has_ancestor_in(&self.tables) && !has_ancestor_in(&self.listed) {
-            let name = Own::Table(relation.schema.clone(), relation.table.clone());
+            let name = Own::Table(relation.name.clone());
             self.tables.insert(oid, name);
         }
         Ok(self.contains(relation))
@@ -148,8 +147,7 @@ impl OmittedTables {
             return None;
         };
         let relation = change.relation;
-        self.written
-            .insert(label(&relation.schema, &relation.table));
+        self.written.insert(relation.name.to_string());
         let text = |index| match new.cell(index) {
             Cell::Text(text) => std::str::from_utf8(text).ok(),
             _ => None,
@@ -179,10 +177,6 @@ impl OmittedTables {
             )
         })
     }
-}
-
-fn label(schema: &str, table: &str) -> String {
-    format!("{schema}.{table}")
 }
 
 /// The tables in the stored offset. The startup checks report an offset that cannot be read.

@@ -37,8 +37,8 @@ pub(super) async fn verify_policies(
         oids.push(table.oid());
         // Postgres applies only the policies of the table that a statement names.
         let state = &table.state;
-        for (oid, (_, name)) in state.ancestors.iter().zip(&state.ancestor_names) {
-            if mentions(statement, name) {
+        for (oid, name) in state.ancestors.iter().zip(&state.ancestor_names) {
+            if mentions(statement, &name.table) {
                 oids.push(*oid);
             }
         }

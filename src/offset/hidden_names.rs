@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, Offset, OffsetStore, Release, StoredOffset, codec};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 
 /// Stands for the OID of a table that was last seen in another database.
 pub(crate) const UNKNOWN_OID: u32 = 0;
@@ -35,7 +36,7 @@ pub(crate) struct HiddenNames {
     pub(crate) excluded: Vec<ExcludedTable>,
     /// The schema and the name of an excluded table, by the hash of its columns' names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) excluded_columns: BTreeMap<u32, (String, String)>,
+    pub(crate) excluded_columns: BTreeMap<u32, TableName>,
     /// The hashes of the hiding entries that have matched a name, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) matched: Vec<u32>,
@@ -153,7 +154,7 @@ pub(crate) struct RowFilter {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ExcludedTable {
     pub(crate) oid: u32,
-    pub(crate) name: (String, String),
+    pub(crate) name: TableName,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_partition: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

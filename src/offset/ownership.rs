@@ -8,28 +8,29 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::lsn::Lsn;
+use crate::common::table::TableName;
 
 /// Why a table counts as an outbox table of the connector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Own {
-    /// The configuration matches this schema and table name, which the table has or had before a
-    /// rename.
-    Table(String, String),
+    /// The configuration matches this name, which the table has or had before a rename.
+    Table(TableName),
     /// The table is, or was, a partition or `INHERITS` child of the table with this OID.
     PartitionOf(u32),
 }
 
 impl Own {
-    fn name(&self) -> Option<(String, String)> {
+    /// The configured name, unless the table belongs to another.
+    pub(crate) fn name(&self) -> Option<&TableName> {
         match self {
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::Table(name) => Some(name),
             Own::PartitionOf(_) => None,
         }
     }
 }
 
 /// For each table OID, the schema and name of every table that it has been a partition of.
-pub(super) type Roots = BTreeMap<u32, BTreeSet<(String, String)>>;
+pub(super) type Roots = BTreeMap<u32, BTreeSet<TableName>>;
 
 /// The connector's outbox tables, by OID.
 pub(crate) type OwnTables = BTreeMap<u32, Own>;
@@ -127,7 +128,7 @@ impl Ownership {
         // A new partition may have been written before its root was renamed.
         let root_of_new = |oid: &u32| match own.get(oid)? {
             Own::PartitionOf(parent) => state.root(*parent).or_else(|| state.name(*parent)),
-            Own::Table(..) => None,
+            Own::Table(_) => None,
         };
         let with_root = |oid: &u32| Some((*oid, state.root(*oid).or_else(|| root_of_new(oid))?));
         let earlier_roots = Vec::from_iter(tables.iter().filter_map(with_root));
@@ -155,7 +156,7 @@ impl Ownership {
         let tables = self.all();
         let others = tables.iter().filter(|(other, _)| **other != oid);
         let mut names = others.filter_map(|(_, own)| own.name());
-        !is_complete(&tables) || names.any(|(schema, table)| format!("{schema}.{table}") == label)
+        !is_complete(&tables) || names.any(|name| name.to_string() == label)
     }
 
     /// Records which outbox tables are not partitioned.
@@ -164,7 +165,7 @@ impl Ownership {
     }
 
     /// The configured name of `oid`, if it is an outbox table that is not partitioned.
-    pub(crate) fn unpartitioned_name(&self, oid: u32) -> Option<(String, String)> {
+    pub(crate) fn unpartitioned_name(&self, oid: u32) -> Option<TableName> {
         let state = self.0.lock();
         state
             .name(oid)
@@ -200,10 +201,7 @@ impl Ownership {
             Own::PartitionOf(root) => state.find(*root)?,
             table => table,
         };
-        match own {
-            Own::Table(schema, table) => Some(format!("{schema}.{table}")),
-            Own::PartitionOf(_) => None,
-        }
+        own.name().map(TableName::to_string)
     }
 
     /// Whether the last catalog check has found the outbox table that `oid` is or belongs to.
@@ -217,7 +215,7 @@ impl Ownership {
     }
 
     /// The names of the tables that `oid` is or was a partition of.
-    pub(crate) fn roots(&self, oid: u32) -> Vec<(String, String)> {
+    pub(crate) fn roots(&self, oid: u32) -> Vec<TableName> {
         let state = self.0.lock();
         let mut roots = state.lost_roots.get(&oid).cloned().unwrap_or_default();
         roots.extend(state.root(oid));
@@ -225,11 +223,11 @@ impl Ownership {
     }
 
     /// The names under which waiting changes may have been written into any partitioned table.
-    pub(crate) fn root_names(&self) -> BTreeSet<(String, String)> {
+    pub(crate) fn root_names(&self) -> BTreeSet<TableName> {
         let state = self.0.lock();
         let is_partition = |own: &Own| match own {
             Own::PartitionOf(parent) => !state.unpartitioned.contains(parent),
-            Own::Table(..) => false,
+            Own::Table(_) => false,
         };
         let tables = state.own.iter().chain(&state.former);
         let partitions = tables.filter(|(_, own)| is_partition(own));
@@ -293,20 +291,20 @@ impl OwnershipState {
         self.own.get(&oid).or_else(|| self.former.get(&oid))
     }
 
-    fn name(&self, oid: u32) -> Option<(String, String)> {
-        self.find(oid)?.name()
+    fn name(&self, oid: u32) -> Option<TableName> {
+        self.find(oid)?.name().cloned()
     }
 
-    fn root(&self, oid: u32) -> Option<(String, String)> {
+    fn root(&self, oid: u32) -> Option<TableName> {
         let parent = |own: &Own| match own {
             Own::PartitionOf(parent) => self.find(*parent),
-            Own::Table(..) => None,
+            Own::Table(_) => None,
         };
         let ancestors = std::iter::successors(self.find(oid).and_then(parent), |own| parent(own));
-        ancestors.take(DEPTH_MAX).last()?.name()
+        ancestors.take(DEPTH_MAX).last()?.name().cloned()
     }
 
-    fn lose_root(&mut self, oid: u32, root: (String, String)) {
+    fn lose_root(&mut self, oid: u32, root: TableName) {
         self.lost_roots.entry(oid).or_default().insert(root.clone());
         self.pending_roots.entry(oid).or_default().insert(root);
     }
@@ -328,7 +326,7 @@ fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
     let mut partitions: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     let newest = tables.iter().rev().filter_map(|(oid, own)| match own {
         Own::PartitionOf(root) => Some((*oid, *root)),
-        Own::Table(..) => None,
+        Own::Table(_) => None,
     });
     for (oid, root) in newest.take(PARTITIONS_MAX) {
         partitions.entry(root).or_default().push(oid);
@@ -336,17 +334,14 @@ fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
     let mut named: Vec<_> = tables
         .iter()
         .rev()
-        .filter_map(|(oid, own)| match own {
-            Own::Table(schema, table) => Some((oid, schema, table)),
-            Own::PartitionOf(_) => None,
-        })
+        .filter_map(|(oid, own)| Some((oid, own.name()?)))
         .collect();
-    named.sort_by_key(|(oid, ..)| !renamed.contains(*oid));
+    named.sort_by_key(|(oid, _)| !renamed.contains(*oid));
     named.truncate(TABLES_MAX);
     let list: Vec<Value> = named
         .into_iter()
-        .map(|(oid, schema, table)| {
-            let mut entry = vec![json!(oid), json!(schema), json!(table)];
+        .map(|(oid, name)| {
+            let mut entry = vec![json!(oid), json!(name.schema), json!(name.table)];
             let mut before = i64::from(*oid);
             for partition in partitions.remove(oid).unwrap_or_default().into_iter().rev() {
                 entry.push(json!(i64::from(partition) - before));
@@ -362,7 +357,7 @@ fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
 pub(crate) fn is_complete(tables: &OwnTables) -> bool {
     let named = tables
         .values()
-        .filter(|own| matches!(own, Own::Table(..)))
+        .filter(|own| matches!(own, Own::Table(_)))
         .count();
     named < TABLES_MAX && tables.len() - named < PARTITIONS_MAX
 }
@@ -383,7 +378,7 @@ pub(super) fn decode(text: &str) -> Option<OwnTables> {
         };
         let mut last = oid.as_i64()?;
         let root = u32::try_from(last).ok()?;
-        tables.insert(root, Own::Table(schema.clone(), table.clone()));
+        tables.insert(root, Own::Table(TableName::new(schema, table)));
         for distance in partitions {
             last = last.checked_add(distance.as_i64()?)?;
             tables.insert(u32::try_from(last).ok()?, Own::PartitionOf(root));
@@ -394,7 +389,7 @@ pub(super) fn decode(text: &str) -> Option<OwnTables> {
 
 /// Encodes `[[[schema, table], [partition, …]], …]` as a string.
 fn encode_roots(roots: &Roots) -> String {
-    let mut partitions: BTreeMap<&(String, String), Vec<u32>> = BTreeMap::new();
+    let mut partitions: BTreeMap<&TableName, Vec<u32>> = BTreeMap::new();
     for (oid, names) in roots.iter().rev().take(PARTITIONS_MAX) {
         for name in names {
             partitions.entry(name).or_default().push(*oid);
@@ -405,7 +400,7 @@ fn encode_roots(roots: &Roots) -> String {
 
 /// Reads what [`encode_roots`] wrote; `None` for anything else.
 pub(super) fn decode_roots(text: &str) -> Option<Roots> {
-    let list: Vec<((String, String), Vec<u32>)> = serde_json::from_str(text).ok()?;
+    let list: Vec<(TableName, Vec<u32>)> = serde_json::from_str(text).ok()?;
     let mut roots = Roots::new();
     for (name, partitions) in list {
         for oid in partitions {
@@ -420,7 +415,7 @@ mod tests {
     use super::*;
 
     fn table(name: &str) -> Own {
-        Own::Table("public".to_owned(), name.to_owned())
+        Own::Table(TableName::new("public", name))
     }
 
     fn lsn(raw: u64) -> Lsn {
@@ -511,7 +506,7 @@ mod tests {
 
     #[test]
     fn a_lost_root_is_stored_until_the_offset_has_passed_its_changes() {
-        let root = ("public".to_owned(), "item".to_owned());
+        let root = TableName::new("public", "item");
         let attached = OwnTables::from([(1, table("item")), (2, Own::PartitionOf(1))]);
         let detached = OwnTables::from([(1, table("item")), (2, table("item_a"))]);
         let renamed = OwnTables::from([(1, table("other")), (2, Own::PartitionOf(1))]);

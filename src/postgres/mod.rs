@@ -33,6 +33,7 @@ mod tls;
 mod transactional;
 mod watchdog;
 
+pub(crate) use crate::common::table::identifier;
 pub(crate) use blocking::{BACKEND, BlockingWatch, report_blocked_sessions, snapshot_holders};
 pub(crate) use buffer::Frame;
 pub(crate) use closing::wait_for_closed_connections;
@@ -101,16 +102,6 @@ fn major_version(server_version: &str) -> u32 {
         .unwrap_or(0)
 }
 
-/// A name as an SQL identifier.
-pub(crate) fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// `"schema"."table"`.
-pub(crate) fn qualified(schema: &str, table: &str) -> String {
-    format!("{}.{}", identifier(schema), identifier(table))
-}
-
 /// A text as an SQL literal.
 pub(crate) fn literal(text: &str) -> String {
     postgres_protocol::escape::escape_literal(text)
@@ -140,8 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_texts_are_quoted_whole() {
-        assert_eq!(qualified("Sales-EU", "a\"b.c"), "\"Sales-EU\".\"a\"\"b.c\"");
+    fn texts_are_quoted_whole() {
         assert_eq!(literal("it's").trim(), "'it''s'");
     }
 

@@ -4,10 +4,11 @@ use super::new_topic::new_topic_settings;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::TableName;
 use crate::config::{SourceConnector, table_expression};
-use crate::postgres::{identifier, qualified};
+use crate::postgres::identifier;
 use crate::records::{KeyFlaw, RecordKey, SharedTopic, TopicOwners, fixed_change_topic};
-use crate::source::catalog::{LooseKey, Looseness, Table, TableName};
+use crate::source::catalog::{LooseKey, Looseness, Table};
 use crate::source::{
     Catalog, ReplicationSlot, SelectedTables, key_identity_steps, with_planned_identities,
 };
@@ -137,7 +138,7 @@ pub(super) fn with_identity_steps(refusal: Failure, steps: Option<Vec<Step>>) ->
 }
 
 pub(super) fn key_refusal(name: &TableName, flaw: &KeyFlaw) -> Failure {
-    let label = format!("{}.{}", name.0, name.1);
+    let label = name.to_string();
     let refusal = match flaw {
         KeyFlaw::OutsideIdentity(columns) => Failure::config(format!(
             "the key of {label} has columns outside the replica identity ({})",
@@ -160,8 +161,8 @@ pub(super) fn key_refusal(name: &TableName, flaw: &KeyFlaw) -> Failure {
 
 /// The statements are manual, because the application may rely on what they forbid.
 fn loose_key_refusal(name: &TableName, key: &LooseKey) -> Failure {
-    let subject = format!("the key of {}.{}", name.0, name.1);
-    let table = qualified(&name.0, &name.1);
+    let subject = format!("the key of {name}");
+    let table = name.quoted();
     let index = &key.index;
     let refusal = match &key.cause {
         Looseness::SomeRows => Failure::config(format!(
@@ -221,15 +222,15 @@ pub(super) fn with_new_topic<'t>(
 ) -> Failure {
     let mut topics = Vec::new();
     let mut expressions = Vec::new();
-    for (schema, table) in names {
-        let Some(topic) = fixed_change_topic(connector, schema, table) else {
+    for name in names {
+        let Some(topic) = fixed_change_topic(connector, name) else {
             return refusal.detail(
                 "Change the transform that chooses the table's topics, so that they get new names, and then take \
                  a snapshot of the table.",
             );
         };
         topics.push(topic);
-        expressions.push(table_expression(&format!("{schema}.{table}")));
+        expressions.push(table_expression(&name.to_string()));
     }
     topics.dedup();
     let mut words = vec!["snapshot", "--wait"];
@@ -254,8 +255,8 @@ pub(super) fn topic_refusal(oid: u32, name: &TableName, shared: &SharedTopic) ->
     // A prefix also helps if the topic's name was cut.
     let rename = format!(
         "ALTER TABLE {} RENAME TO {}",
-        qualified(&name.0, &name.1),
-        identifier(&format!("t{oid}_{}", name.1))
+        name.quoted(),
+        identifier(&format!("t{oid}_{}", name.table))
     );
     let step = Step::sql(
         "Or, if the application and the connector's lists can follow, give it a name that differs in ASCII letters \
@@ -263,11 +264,8 @@ pub(super) fn topic_refusal(oid: u32, name: &TableName, shared: &SharedTopic) ->
         rename,
     );
     Failure::config(shared.problem(name))
-        .detail(format!(
-            "Leave {}.{} out of this connector's lists, and publish it with another connector and \
-             topic.prefix. If the tables belong into one topic, route them there with a RegexRouter.",
-            name.0, name.1
-        ))
+        .detail(format!("Leave {name} out of this connector's lists, and publish it with another connector and \
+             topic.prefix. If the tables belong into one topic, route them there with a RegexRouter."))
         .step(step.manual())
         .coded(LogCode::TablesShareTopic)
         .see("docs/change-events-records.md#topics-and-positions")

@@ -7,6 +7,7 @@ use super::incremental::{stored_listing, upgrade_listing};
 use super::tasks::publication::TableLog;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
+use crate::common::table::TableName;
 use crate::config::{SourceConnector, Worker};
 use crate::kafka::ReadEnd;
 use crate::observability::{Awaited, Telemetry};
@@ -30,7 +31,7 @@ pub(super) async fn track_renames(
 ) -> Result<SourceConnector, Failure> {
     let (following, found) = follow_renames(catalog, connector, known, ownership).await?;
     telemetry.renamed_tables(following.tables.renamed.len());
-    for (schema, table) in &found.given_up {
+    for TableName { schema, table } in &found.given_up {
         info!(
             schema,
             table,
@@ -42,8 +43,8 @@ pub(super) async fn track_renames(
         if ownership.warn_of(table.oid) && following.tables.renamed.contains(table) {
             warn!(
                 LogCode::TableRenamed,
-                before = %format_args!("{}.{}", table.before.0, table.before.1),
-                now = %format_args!("{}.{}", table.now.0, table.now.1),
+                before = %table.before,
+                now = %table.now,
                 "a table was renamed; its rows are still published: put the new name into \
                  table.include.list, or, once nothing writes to it, remove the table from the publication, which \
                  loses any later events"

@@ -118,7 +118,7 @@ pub(super) fn topic_of(connector: &SourceConnector, table: &CapturedTable) -> Op
     if !table.has_change_events {
         return None;
     }
-    unfiltered_change_topic(connector, &table.name.0, &table.name.1).filter(|topic| is_topic(topic))
+    unfiltered_change_topic(connector, &table.name).filter(|topic| is_topic(topic))
 }
 
 /// Whether the table's records have a key after all transforms, so that the partitioner matters.

@@ -126,11 +126,8 @@ pub(crate) fn change_senders<'t>(
 ) -> Vec<&'t Table> {
     let mut senders = table.selected_senders(&connector.tables, publication.via_root);
     senders.retain(|sender| {
-        let (schema, name) = sender.configured_name(&connector.tables);
-        matches!(
-            route_table(connector, &schema, &name),
-            TableRouting::ChangeEvents(_)
-        )
+        let name = sender.configured_name(&connector.tables);
+        matches!(route_table(connector, &name), TableRouting::ChangeEvents(_))
     });
     senders
 }

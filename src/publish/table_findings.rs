@@ -97,7 +97,7 @@ async fn unskipped(
     let mut by_conflict = BTreeMap::<_, Vec<String>>::new();
     for table in with_planned_identities(catalog, connector).await? {
         let mut senders = table.selected_senders(&connector.tables, own.via_root);
-        senders.retain(|it| publishes_changes(connector, &it.name.0, &it.name.1));
+        senders.retain(|it| publishes_changes(connector, &it.name));
         let parts = senders.iter().flat_map(|it| it.published_as(false));
         let lacking = Vec::from_iter(parts.filter(|it| it.identity != 'f').map(Table::label));
         if !lacking.is_empty() {

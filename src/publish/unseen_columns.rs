@@ -185,7 +185,7 @@ impl UnseenColumns {
 
 fn path(relation: &Relation, position: usize) -> String {
     let column = &relation.columns[position].name;
-    format!("{}.{}.{column}", relation.schema, relation.table)
+    format!("{}.{column}", relation.name)
 }
 
 pub(super) fn undecided(paths: &[String]) -> Failure {

@@ -79,8 +79,7 @@ impl BoundTable {
             .zip(roles.first())
             .and_then(|(options, roles)| Plain::new(&table, options, roles, connector));
         let own_router = transform::routers(chain).position(|options| {
-            router_of(connector, &relation.schema, &relation.table)
-                .is_ok_and(|own| std::ptr::eq(own.options, options))
+            router_of(connector, &relation.name).is_ok_and(|own| std::ptr::eq(own.options, options))
         });
         Self {
             own_router,

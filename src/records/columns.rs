@@ -109,13 +109,12 @@ impl Table {
         let prefix = names::table_prefix(
             &connector.topic_prefix,
             &connector.routing.topic_delimiter,
-            &relation.schema,
-            &relation.table,
+            &relation.name,
         );
-        let name = format!("{}.{}", relation.schema, relation.table);
+        let name = relation.name.to_string();
         let has_change_events = connector.change_events.is_some()
             && matches!(
-                route_table(connector, &relation.schema, &relation.table),
+                route_table(connector, &relation.name),
                 TableRouting::ChangeEvents(_)
             );
         let mut columns = Vec::new();

@@ -76,7 +76,7 @@ pub(crate) fn exposed_columns(
     if !rules.iter().any(is_hidden) && connector.hidden_fields().next().is_none() {
         return Vec::new();
     }
-    let routing = route_table(connector, &relation.schema, &relation.table);
+    let routing = route_table(connector, &relation.name);
     if matches!(routing, TableRouting::Filtered | TableRouting::Unrouted(_)) {
         return Vec::new();
     }

@@ -14,6 +14,7 @@ use serde_json::Value as Json;
 use super::{Outcome, RecordBuilder};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
+use crate::common::table::TableName;
 use crate::config;
 use crate::config::{SourceConnector, source_from_pairs};
 use crate::kafka::KeyPartitioner;
@@ -231,8 +232,8 @@ fn replay(connector: &SourceConnector, rows: &Json, partitions: u64, way: Way) -
         let (kind, content) = event.as_object().unwrap().iter().next().unwrap();
         let outcome = match kind.as_str() {
             "relation" => {
-                let schema = text(&content["schema"]);
-                if connector.tables.takes(schema, text(&content["table"])) {
+                let name = TableName::new(text(&content["schema"]), text(&content["table"]));
+                if connector.tables.takes(&name) {
                     let (relation, facts) = relation(content);
                     let relation = Arc::new(relation);
                     builder.bind(&relation, &facts).unwrap();
@@ -401,8 +402,7 @@ fn relation(json: &Json) -> (Relation, TableFacts) {
     let int = |json: &Json| i32::try_from(json.as_i64().unwrap()).unwrap();
     let relation = Relation {
         oid: u32::try_from(json["oid"].as_u64().unwrap()).unwrap(),
-        schema: text(&json["schema"]).to_owned(),
-        table: text(&json["table"]).to_owned(),
+        name: TableName::new(text(&json["schema"]), text(&json["table"])),
         replica_identity: text(&json["identity"]).as_bytes()[0],
         columns: list(&json["columns"])
             .iter()

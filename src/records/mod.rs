@@ -308,9 +308,8 @@ impl RecordBuilder {
         let facts = &table.facts;
         if facts.columns.len() != relation.columns.len() {
             return Err(Failure::internal(format!(
-                "bind table {}.{}: {} columns in the stream, catalog facts of {}",
-                relation.schema,
-                relation.table,
+                "bind table {}: {} columns in the stream, catalog facts of {}",
+                relation.name,
                 relation.columns.len(),
                 facts.columns.len()
             )));
@@ -655,7 +654,7 @@ fn undescribed(change: &Change<'_>) -> Poison {
         cause: PoisonCause::Unpublishable,
         reason: "the stream sent a row of a table that it had not described".to_owned(),
         event_id: None,
-        table: Some(format!("{}.{}", relation.schema, relation.table)),
+        table: Some(relation.name.to_string()),
         column: None,
         remedy: None,
         lsn: change.lsn,

@@ -1,13 +1,14 @@
 //! Names that schemas carry, made from the names of tables and columns.
 
+use crate::common::table::TableName;
 use crate::config::NameAdjustment;
 
 /// Kafka's longest topic name, which Debezium cuts schema prefixes to.
 const NAME_MAX: usize = 249;
 
 /// `prefix.schema.table` with everything that no topic name may hold replaced.
-pub(super) fn table_prefix(prefix: &str, delimiter: &str, schema: &str, table: &str) -> String {
-    let joined = [prefix, schema, table].join(delimiter);
+pub(super) fn table_prefix(prefix: &str, delimiter: &str, name: &TableName) -> String {
+    let joined = [prefix, &name.schema, &name.table].join(delimiter);
     let sanitised = replace(&joined, |unit, _| is_topic_unit(unit), underscore);
     sanitised.chars().take(NAME_MAX).collect()
 }
@@ -117,10 +118,13 @@ mod tests {
     #[test]
     fn table_prefixes_hold_what_a_topic_may_hold() {
         assert_eq!(
-            table_prefix("a-b", ".", "public", "OutBox Événements"),
+            table_prefix("a-b", ".", &TableName::new("public", "OutBox Événements")),
             "a-b.public.OutBox__v_nements"
         );
-        assert_eq!(table_prefix("a", "_", "public", "😀"), "a_public___");
+        assert_eq!(
+            table_prefix("a", "_", &TableName::new("public", "😀")),
+            "a_public___"
+        );
     }
 
     #[test]

@@ -19,8 +19,8 @@ pub(crate) fn incomplete_key(
 ) -> Option<String> {
     let problem = key_problem(connector, relation, resolved)?;
     Some(format!(
-        "column {:?} of {}.{}: {}",
-        problem.column?, relation.schema, relation.table, problem.reason
+        "column {:?} of {}: {}",
+        problem.column?, relation.name, problem.reason
     ))
 }
 
@@ -117,9 +117,8 @@ pub(crate) fn omission_warnings(
 }
 
 fn has_change_events(connector: &SourceConnector, relation: &Relation) -> bool {
-    let Relation { schema, table, .. } = relation;
     matches!(
-        route_table(connector, schema, table),
+        route_table(connector, &relation.name),
         TableRouting::ChangeEvents(_)
-    ) && !connector.reads_only_signals(schema, table)
+    ) && !connector.reads_only_signals(&relation.name)
 }

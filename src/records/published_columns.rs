@@ -24,7 +24,7 @@ pub(crate) fn published_columns(
     resolved: &ResolvedTable,
 ) -> Vec<PublishedColumn> {
     let mut columns = Table::new(relation, &resolved.facts, &resolved.rules, connector).columns;
-    match route_table(connector, &relation.schema, &relation.table) {
+    match route_table(connector, &relation.name) {
         TableRouting::Routed(router) => {
             columns.retain(|column| router.options.publishes(&column.name));
         }

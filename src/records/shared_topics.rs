@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use super::{names, publishes_changes, raw_topic, transform};
+use crate::common::table::TableName;
 use crate::config::{ChangeTransform, SourceConnector, TransformKind};
-use crate::source::catalog::TableName;
 
 /// For each topic name before the transforms, the OID and name of the first table that has it.
 #[derive(Default)]
@@ -25,10 +25,10 @@ impl TopicOwners {
         oid: u32,
         name: &TableName,
     ) -> Option<SharedTopic> {
-        if !publishes_changes(connector, &name.0, &name.1) {
+        if !publishes_changes(connector, name) {
             return None;
         }
-        let topic = raw_topic(connector, &name.0, &name.1);
+        let topic = raw_topic(connector, name);
         if let Some((owner_oid, owner)) = self.0.get(&topic)
             && *owner_oid != oid
             && owner != name
@@ -45,9 +45,9 @@ impl TopicOwners {
 impl SharedTopic {
     pub(crate) fn problem(&self, other: &TableName) -> String {
         format!(
-            "the tables {}.{} and {}.{} share the topic {}, so their records would overwrite and delete each \
+            "the tables {} and {other} share the topic {}, so their records would overwrite and delete each \
              other where their keys are equal",
-            self.owner.0, self.owner.1, other.0, other.1, self.topic
+            self.owner, self.topic
         )
     }
 }
@@ -60,7 +60,7 @@ pub(crate) fn shared_default_topics<'t>(
     let mut owners = HashMap::new();
     let mut problems = Vec::new();
     for name in tables {
-        let topic = names::table_prefix(prefix, ".", &name.0, &name.1);
+        let topic = names::table_prefix(prefix, ".", name);
         let owner = *owners.entry(topic.clone()).or_insert(name);
         if owner != name {
             let owner = owner.clone();
@@ -105,7 +105,7 @@ mod tests {
         let connector = source_from_pairs("test", pairs.collect(), &worker).unwrap();
         let tables = tables.map(|name| {
             let (schema, table) = name.split_once('.').unwrap();
-            (schema.to_owned(), table.to_owned())
+            TableName::new(schema, table)
         });
         let mut owners = TopicOwners::default();
         (1..)

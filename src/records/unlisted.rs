@@ -60,6 +60,7 @@ pub(super) fn unlisted_tables(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::TableName;
 
     #[test]
     fn the_first_step_leaves_out_only_the_table_and_never_empties_the_include_list() {
@@ -82,7 +83,11 @@ mod tests {
             assert!(message.contains("s.a.id,s.b[.].*"), "{message}");
             if let Some(list) = expected.strip_prefix("table.include.list=") {
                 let tables = SourceConnector::for_test(&[("table.include.list", list)]).tables;
-                assert!(tables.takes("s", "a") && !tables.takes("s", "b"), "{list}");
+                assert!(
+                    tables.takes(&TableName::new("s", "a"))
+                        && !tables.takes(&TableName::new("s", "b")),
+                    "{list}"
+                );
             }
         }
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use super::catalog::{Catalog, Publication, Table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::TableName;
 use crate::config::{Renamed, SourceConnector, TableFilter, TransformKind};
 use crate::offset::{Own, OwnTables};
 use crate::postgres::Session;
@@ -20,7 +21,7 @@ pub(crate) struct Inventory {
     /// Those of ours that the file has under a former name.
     pub(crate) renamed: Vec<Renamed>,
     /// Ours until now, and taken out of the file: schema and table.
-    pub(crate) given_up: Vec<(String, String)>,
+    pub(crate) given_up: Vec<TableName>,
 }
 
 impl Inventory {
@@ -96,15 +97,13 @@ fn take_inventory(
     let mut tables = HashMap::new();
     let mut given_up = HashMap::new();
     for table in catalog {
-        let (schema, name) = &table.name;
-        if filter.names(schema, name) {
+        if filter.names(&table.name) {
             tables.insert(table.oid, table.name.clone());
-        } else if let Some(Own::Table(old_schema, old_name)) = known.get(&table.oid) {
-            let before = (old_schema.clone(), old_name.clone());
-            if before == table.name || filter.excludes(schema, name) {
+        } else if let Some(Own::Table(before)) = known.get(&table.oid) {
+            if *before == table.name || filter.excludes(&table.name) {
                 given_up.insert(table.oid, table.name.clone());
             } else if sent.contains(&&table.oid) {
-                tables.insert(table.oid, before);
+                tables.insert(table.oid, before.clone());
             }
         }
     }
@@ -123,16 +122,16 @@ fn take_inventory(
                     now: table.name.clone(),
                 });
             }
-            own.insert(table.oid, Own::Table(before.0.clone(), before.1.clone()));
+            own.insert(table.oid, Own::Table(before.clone()));
         } else if let Some(parent) = table.parents.iter().find(|oid| tables.contains_key(oid))
-            && filter.takes_child(&table.name.0, &table.name.1)
+            && filter.takes_child(&table.name)
         {
             own.insert(table.oid, Own::PartitionOf(*parent));
         }
     }
     let waits = |(oid, was): &(&u32, &Own)| match was {
         _ if own.contains_key(oid) => false,
-        Own::Table(..) => !given_up.contains_key(*oid),
+        Own::Table(_) => !given_up.contains_key(*oid),
         Own::PartitionOf(root) => filter.partitions && !given_up.contains_key(root),
     };
     let former = known.iter().filter(waits);
@@ -149,7 +148,6 @@ fn take_inventory(
 mod tests {
     use super::*;
     use crate::config::{NameFilter, Pattern};
-    use crate::source::catalog::TableName;
     use crate::source::catalog::tests::publication;
 
     const OUTBOX: u32 = 10;
@@ -170,11 +168,11 @@ mod tests {
     }
 
     fn name(table: &str) -> TableName {
-        ("public".to_owned(), table.to_owned())
+        TableName::new("public", table)
     }
 
     fn own(table: &str) -> Own {
-        Own::Table("public".to_owned(), table.to_owned())
+        Own::Table(name(table))
     }
 
     fn table(oid: u32, table: &str, ancestors: &[u32]) -> Table {

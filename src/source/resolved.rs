@@ -5,14 +5,13 @@
 //! offset, because a partition may be detached while its changes wait. The offset keeps a lost root until it
 //! has passed those changes.
 
-use super::catalog::{
-    Catalog, Description, Hints, LooseKey, Publication, Table, TableName, text_type,
-};
+use super::catalog::{Catalog, Description, Hints, LooseKey, Publication, Table, text_type};
 use super::publication::updates::PublishedUpdates;
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream::facts::StreamFacts;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::table::TableName;
 use crate::config::{ColumnRules, Pattern, SourceConnector, TableFilter};
 use crate::offset::{Own, Ownership};
 use crate::postgres::Session;
@@ -238,7 +237,7 @@ impl ResolvedTable {
 impl RuleNames {
     /// For a table that is no partition.
     pub(crate) fn own(relation: &Relation) -> Self {
-        Self::from_names(vec![format!("{}.{}", relation.schema, relation.table)])
+        Self::from_names(vec![relation.name.to_string()])
     }
 
     /// For a table under whose name the publication sends rows.
@@ -252,8 +251,7 @@ impl RuleNames {
 
     /// For the table with the configured `name`, which is a partition of the `roots`.
     pub(super) fn with_roots(name: &TableName, roots: &[TableName], filter: &TableFilter) -> Self {
-        let (schema, table) = name;
-        let mut names = Self::from_names(vec![format!("{schema}.{table}")]);
+        let mut names = Self::from_names(vec![name.to_string()]);
         names.add_roots(filter, roots.iter());
         names
     }
@@ -270,9 +268,8 @@ impl RuleNames {
     }
 
     fn add_roots<'t>(&mut self, filter: &TableFilter, roots: impl Iterator<Item = &'t TableName>) {
-        for (schema, table) in roots {
-            let (schema, table) = filter.known_as(schema, table);
-            let name = format!("{schema}.{table}");
+        for root in roots {
+            let name = filter.known_as(root).to_string();
             if !self.names.contains(&name) {
                 self.names.push(name);
             }
@@ -363,8 +360,7 @@ async fn guess_roots(
     let present = catalog.partitioned_tables().await?;
     let mut vanished = ownership.map(Ownership::root_names).unwrap_or_default();
     vanished.retain(|name| present.iter().all(|root| root.name != *name));
-    let vanished = vanished.iter();
-    let vanished = vanished.map(|(schema, table)| format!("{schema}.{table}"));
+    let vanished = vanished.iter().map(TableName::to_string);
     let similar = present.iter().filter(|root| root.may_be_root_of(&columns));
     Ok(similar.map(Table::label).chain(vanished).collect())
 }
@@ -389,8 +385,7 @@ pub(super) fn expected_relation(
     });
     Relation {
         oid: table.oid,
-        schema: name.0.clone(),
-        table: name.1.clone(),
+        name: name.clone(),
         replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
         columns: columns.collect(),
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::stream::facts::StreamFacts;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::common::table::TableName;
 use crate::common::xid::FullXid;
 use crate::postgres::row::{Cell, Column, Tuple};
 
@@ -15,10 +16,7 @@ use crate::postgres::row::{Cell, Column, Tuple};
 pub(crate) struct Relation {
     /// Postgres' oid of the table.
     pub(crate) oid: u32,
-    /// Schema name.
-    pub(crate) schema: String,
-    /// Table name.
-    pub(crate) table: String,
+    pub(crate) name: TableName,
     /// Replica identity: `d`, `n`, `f` or `i`.
     pub(crate) replica_identity: u8,
     /// The published columns, in the order of the rows.

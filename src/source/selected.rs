@@ -74,7 +74,7 @@ impl<'c> SelectedTables<'c> {
     pub(crate) fn senders<'t>(&self, table: &'t Table) -> Vec<&'t Table> {
         let connector = self.connector;
         let mut senders = table.selected_senders(&connector.tables, self.publication.via_root);
-        senders.retain(|it| !connector.reads_only_signals(&it.name.0, &it.name.1));
+        senders.retain(|it| !connector.reads_only_signals(&it.name));
         senders
     }
 
@@ -103,7 +103,7 @@ impl<'c> SelectedTables<'c> {
     ) -> Result<Vec<(String, Hiding)>, Failure> {
         let connector = self.connector;
         let (relation, resolved) = self.resolve(table, sender)?;
-        let by_chain = match routing(connector, &relation.schema, &relation.table) {
+        let by_chain = match routing(connector, &relation.name) {
             TableRouting::ChangeEvents(probes) if !connector.routing.transforms.is_empty() => {
                 (probes.chain)(connector, &relation, &resolved.facts)
             }

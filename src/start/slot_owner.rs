@@ -280,10 +280,10 @@ fn other_slot_name(slot: &str, connector: &str) -> String {
 fn shared_tables(own: &OwnTables, other: &OwnTables) -> BTreeSet<String> {
     let mut labels = BTreeSet::new();
     for (oid, table) in own {
-        if let Own::Table(schema, name) = table
+        if let Own::Table(name) = table
             && (other.contains_key(oid) || other.values().any(|known| known == table))
         {
-            labels.insert(format!("{schema}.{name}"));
+            labels.insert(name.to_string());
         }
     }
     labels
@@ -351,10 +351,11 @@ fn drop_step(instruction: &str, slot: &str) -> Step {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::TableName;
 
     #[test]
     fn renamed_and_recreated_tables_are_shared() {
-        let table = |name: &str| Own::Table("s".to_owned(), name.to_owned());
+        let table = |name: &str| Own::Table(TableName::new("s", name));
         let other = OwnTables::from([
             (1, table("before")),
             (2, table("recreated")),

@@ -4,6 +4,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use crate::common::lsn::{CommitInfo, Lsn};
+use crate::common::table::TableName;
 use crate::config::{WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::records::{Conversion, Item, RecordBuilder};
@@ -77,8 +78,7 @@ impl OutboxRouter {
             .expect("the properties are valid");
         let relation = Arc::new(Relation {
             oid: FIRST_NORMAL_OID,
-            schema: "public".to_owned(),
-            table: "outbox".to_owned(),
+            name: TableName::new("public", "outbox"),
             replica_identity: b'd',
             columns: columns.iter().map(OutboxColumn::in_stream).collect(),
         });

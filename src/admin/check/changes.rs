@@ -30,6 +30,6 @@ pub(super) async fn check_change_events(
         .iter()
         .flat_map(|table| change_senders(connector, table, &selected.publication))
         .map(|sender| sender.configured_name(&connector.tables))
-        .filter_map(|(schema, table)| fixed_change_topic(connector, &schema, &table))
+        .filter_map(|name| fixed_change_topic(connector, &name))
         .collect())
 }

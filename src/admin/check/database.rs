@@ -4,8 +4,9 @@ use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::shell;
+use crate::common::table::TableName;
 use crate::config::{SnapshotMode, SourceConnector};
-use crate::postgres::{Session, identifier, literal, qualified};
+use crate::postgres::{Session, identifier, literal};
 use crate::publish::check::repetition::without_repeated_steps;
 use crate::records::router_of;
 use crate::source::{
@@ -37,10 +38,10 @@ pub(super) async fn check_database(
         checks.warn(Subject::WalRetention, unlimited_wal(session).await);
     }
     let is_standby = settings.get(1) == Some("t");
-    let schemas = Vec::from_iter(tables.iter().map(|table| table.state.name.0.as_str()));
+    let schemas = Vec::from_iter(tables.iter().map(|table| table.state.name.schema.as_str()));
     let installed = CleanupParts::read(session, &schemas).await?;
     for table in tables {
-        let parts = installed.get(&table.state.name.0);
+        let parts = installed.get(&table.state.name.schema);
         if let Some(outcome) = cleanup(session, connector, table, parts, is_standby).await {
             checks.add(Subject::Cleanup, outcome);
         }
@@ -113,7 +114,7 @@ async fn check_default_verification(
 /// The `timestamp` columns whose values reach records, unless their default shows that they hold UTC.
 fn local_time_columns<'t>(connector: &SourceConnector, table: &'t ComparedTable) -> Vec<&'t str> {
     let names = table.sent_names().into_iter();
-    let routers = names.filter_map(|(schema, name)| router_of(connector, schema, name).ok());
+    let routers = names.filter_map(|name| router_of(connector, name).ok());
     let mut sent = Vec::new();
     for router in routers.map(|router| router.options) {
         sent.extend(&router.timestamp);
@@ -178,8 +179,9 @@ async fn cleanup(
         Err(failure) => return Some(Outcome::not_checked(&failure)),
     };
     // The kit deletes by age alone, so it would also delete unsent rows.
-    let fits_kit =
-        state.name.1 == "outbox" && (has_kit_columns(table) || signs.is_installed) && !is_polled;
+    let fits_kit = state.name.table == "outbox"
+        && (has_kit_columns(table) || signs.is_installed)
+        && !is_polled;
     let has_partitions = state.partitioned || state.has_children;
     match is_cleaned(&signs, has_partitions, fits_kit) {
         Some(true) => return None,
@@ -203,9 +205,12 @@ async fn cleanup(
                 "As the table's owner, install the cleanup routines",
                 session,
                 connector,
-                &identifier(&state.name.0),
+                &identifier(&state.name.schema),
             ))
-            .step(Step::sql("Schedule this call", cleanup_call(&state.name.0))),
+            .step(Step::sql(
+                "Schedule this call",
+                cleanup_call(&state.name.schema),
+            )),
         (_, true, _) => warning.step(cleanup_recipe(
             "Schedule a job that deletes only rows that are marked as sent",
         )),
@@ -226,10 +231,10 @@ fn incomplete_cleanup(
     table: &ComparedTable,
     parts: &CleanupParts,
 ) -> Option<Outcome> {
-    let (schema, name) = &table.state.name;
-    if name != "outbox" {
+    if table.state.name.table != "outbox" {
         return None;
     }
+    let schema = &table.state.name.schema;
     let missing = parts.missing();
     // The file rejects a table with other columns, so what is left of it there belongs to an earlier table.
     if missing.is_empty() || !(parts.deletes_rows() || has_kit_columns(table)) {
@@ -260,7 +265,10 @@ fn incomplete_cleanup(
     {
         warning = warning.step(Step::sql(
             "Drop the altered table, whose cutoff the next run of the cleanup records again",
-            format!("DROP TABLE {}", qualified(schema, "walpost_cleanup")),
+            format!(
+                "DROP TABLE {}",
+                TableName::new(schema, "walpost_cleanup").quoted()
+            ),
         ));
     }
     if missing.contains(&CleanupPart::Index) {
@@ -327,10 +335,10 @@ fn cleanup_recipe(action: &str) -> Step {
 /// Warns if `sql/cleanup.sql` is installed for a table with a sent marker. It looks for the routines instead of
 /// `walpost_cleanup`, so that the warning can end while a recovery still finds the cutoff.
 async fn cleanup_beside_marking(session: &Session, table: &ComparedTable) -> Option<Outcome> {
-    let (schema, name) = &table.state.name;
-    if name != "outbox" {
+    if table.state.name.table != "outbox" {
         return None;
     }
+    let schema = &table.state.name.schema;
     let sql = format!(
         "SELECT string_agg(format('%I.%I', nspname, proname), ', ' ORDER BY proname) \
          FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace WHERE nspname = {} \

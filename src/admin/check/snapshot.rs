@@ -97,8 +97,7 @@ async fn snapshots_and_streams(
 }
 
 fn configured_label(connector: &SourceConnector, table: &Table) -> String {
-    let (schema, name) = table.configured_name(&connector.tables);
-    format!("{schema}.{name}")
+    table.configured_name(&connector.tables).to_string()
 }
 
 fn is_read(connector: &SourceConnector, table: &Table) -> bool {
@@ -130,8 +129,7 @@ fn allows_incremental(
     let Ok(key) = key else {
         return Ok(false);
     };
-    let (schema, name) = sender.configured_name(&connector.tables);
-    let routing = route_table(connector, &schema, &name);
+    let routing = route_table(connector, &sender.configured_name(&connector.tables));
     if has_statement || !matches!(routing, TableRouting::ChangeEvents(_)) {
         return Ok(false);
     }

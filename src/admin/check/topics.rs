@@ -373,10 +373,10 @@ pub(super) async fn topics_of_rows(
             checks.add(Subject::Topics, Outcome::not_checked(text));
             Vec::new()
         });
-        for (schema, name) in table.sent_names() {
-            let routed = |value: &String| routed_topic(connector, schema, name, value);
+        for name in table.sent_names() {
+            let routed = |value: &String| routed_topic(connector, name, value);
             topics.extend(values.iter().filter_map(routed));
-            if router_of(connector, schema, name).is_ok_and(|it| it.options.route_by.is_empty()) {
+            if router_of(connector, name).is_ok_and(|it| it.options.route_by.is_empty()) {
                 topics.extend(routed(&String::new()));
             }
         }

@@ -109,8 +109,8 @@ fn fingerprint(letter: &Letter, record: &Record<'_>) -> Option<[u8; 32]> {
         return None;
     };
     let mut parts = vec![
-        relation.schema.as_bytes(),
-        relation.table.as_bytes(),
+        relation.name.schema.as_bytes(),
+        relation.name.table.as_bytes(),
         letter.event_id.as_ref()?.as_bytes(),
         record.topic.as_bytes(),
         record.key.as_deref().unwrap_or_default(),

@@ -147,11 +147,11 @@ async fn new_topics(
     }
     let (inventory, _) = Inventory::read(session, source, &OwnTables::new()).await?;
     for own in inventory.own.values() {
-        if let Own::Table(schema, table) = own
-            && publishes_changes(source, schema, table)
+        if let Own::Table(name) = own
+            && publishes_changes(source, name)
         {
-            let topic = fixed_change_topic(source, schema, table);
-            if topic.is_none() || topic != fixed_change_topic(earlier, schema, table) {
+            let topic = fixed_change_topic(source, name);
+            if topic.is_none() || topic != fixed_change_topic(earlier, name) {
                 topics.push(topic);
             }
         }

@@ -171,7 +171,7 @@ pub(crate) async fn verify(
 /// Whether the command's file has every table of the running connector.
 fn selects_stored_tables(connector: &SourceConnector, facts: &StartupFacts) -> bool {
     facts.stored_tables().all().values().all(|own| match own {
-        Own::Table(schema, table) => connector.tables.names(schema, table),
+        Own::Table(name) => connector.tables.names(name),
         Own::PartitionOf(_) => true,
     })
 }

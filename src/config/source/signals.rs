@@ -4,6 +4,7 @@ use fancy_regex::escape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::common::table::TableName;
 use crate::config::problem::Findings;
 use crate::config::settings::View;
 use crate::config::syntax::key_list::NamedKeys;
@@ -15,8 +16,7 @@ const ANY_TABLE: &str = ".*";
 
 #[derive(Debug, Clone)]
 pub(crate) struct SignalTable {
-    schema: String,
-    table: String,
+    name: TableName,
     /// The lists select it, so its rows are change events too.
     is_selected: bool,
 }
@@ -36,7 +36,8 @@ impl SignalTable {
             view.problem(SIGNAL_TABLE, "must be schema.table", findings);
             return None;
         };
-        let is_selected = filter.names(schema, table);
+        let table = TableName::new(schema, table);
+        let is_selected = filter.names(&table);
         if !filter.schemas.takes(schema) {
             admit(&mut filter.schemas, schema);
             filter
@@ -48,19 +49,19 @@ impl SignalTable {
             admit(&mut filter.tables, &name);
         }
         Some(Self {
-            schema: schema.to_owned(),
-            table: table.to_owned(),
+            name: table,
             is_selected,
         })
     }
 
-    pub(crate) fn is(&self, schema: &str, table: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table) && self.schema.eq_ignore_ascii_case(schema)
+    pub(crate) fn is(&self, name: &TableName) -> bool {
+        self.name.table.eq_ignore_ascii_case(&name.table)
+            && self.name.schema.eq_ignore_ascii_case(&name.schema)
     }
 
     /// Whether this is the signal table, and it is read only for its signals.
-    pub(crate) fn hides(&self, schema: &str, table: &str) -> bool {
-        !self.is_selected && self.is(schema, table)
+    pub(crate) fn hides(&self, name: &TableName) -> bool {
+        !self.is_selected && self.is(name)
     }
 }
 

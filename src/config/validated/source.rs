@@ -8,6 +8,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
+use crate::common::table::TableName;
 use crate::config::{ChangeEvents, ChangeTransform, NamedEntries, RecoveryOptions, SnapshotMethod};
 
 /// From one slot of one database to Kafka.
@@ -144,10 +145,10 @@ impl SourceConnector {
     }
 
     /// Whether this is the signal table, and its rows are no change events.
-    pub(crate) fn reads_only_signals(&self, schema: &str, table: &str) -> bool {
+    pub(crate) fn reads_only_signals(&self, name: &TableName) -> bool {
         let options = self.change_events.as_ref();
         let signals = options.and_then(|it| it.signals.as_ref());
-        signals.is_some_and(|it| it.hides(schema, table))
+        signals.is_some_and(|it| it.hides(name))
     }
 
     /// Whether change events get a value that an update omits from the table.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::common::table::TableName;
 use crate::config::ColumnMismatch;
 use crate::config::syntax::java;
 use crate::config::syntax::java::RegexError;
@@ -118,81 +119,77 @@ pub(crate) struct TableFilter {
     pub(crate) renamed: Vec<Renamed>,
 }
 
-/// A table that the file still has under its former name. Names are schema and table.
+/// A table that the file still has under its former name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Renamed {
     /// Its oid.
     pub(crate) oid: u32,
     /// What the file calls it.
-    pub(crate) before: (String, String),
+    pub(crate) before: TableName,
     /// Its name in the catalog.
-    pub(crate) now: (String, String),
+    pub(crate) now: TableName,
 }
 
 impl TableFilter {
-    /// Whether `schema.table` is one of ours.
-    pub(crate) fn takes(&self, schema: &str, table: &str) -> bool {
-        self.renamed(schema, table).is_some() || self.names(schema, table)
+    /// Whether the table is one of ours.
+    pub(crate) fn takes(&self, name: &TableName) -> bool {
+        self.renamed(name).is_some() || self.names(name)
     }
 
     /// Whether the file's lists take this name. As in Debezium, they never take PostGIS's own table. Nor do they
     /// take the work tables of pg_repack.
-    pub(crate) fn names(&self, schema: &str, table: &str) -> bool {
-        !table.eq_ignore_ascii_case("spatial_ref_sys")
-            && !Self::is_repack_table(schema, table)
-            && self.schemas.takes(schema)
-            && self.tables.takes(&format!("{schema}.{table}"))
+    pub(crate) fn names(&self, name: &TableName) -> bool {
+        !name.table.eq_ignore_ascii_case("spatial_ref_sys")
+            && !Self::is_repack_table(name)
+            && self.schemas.takes(&name.schema)
+            && self.tables.takes(&name.to_string())
     }
 
     /// Whether this is `repack.log_OID` or `repack.table_OID`, into which pg_repack copies whole rows of another table
     /// without its column rules. Only the name can show that, because the stream may read their changes after the drop.
-    pub(crate) fn is_repack_table(schema: &str, table: &str) -> bool {
-        let Some(("log" | "table", oid)) = table.split_once('_') else {
+    pub(crate) fn is_repack_table(name: &TableName) -> bool {
+        let Some(("log" | "table", oid)) = name.table.split_once('_') else {
             return false;
         };
-        schema == "repack" && !oid.is_empty() && oid.bytes().all(|it| it.is_ascii_digit())
+        name.schema == "repack" && !oid.is_empty() && oid.bytes().all(|it| it.is_ascii_digit())
     }
 
     /// Whether a list says by this name that the table is not one of ours.
-    pub(crate) fn excludes(&self, schema: &str, table: &str) -> bool {
-        self.schemas.excludes(schema) || self.tables.excludes(&format!("{schema}.{table}"))
+    pub(crate) fn excludes(&self, name: &TableName) -> bool {
+        self.schemas.excludes(&name.schema) || self.tables.excludes(&name.to_string())
     }
 
     /// Whether the lists leave out the partitions of this table with it, although a wildcard matches their names. A
     /// file with an include list cannot have an exclude list, so an exception from a wildcard counts as an exclusion.
-    pub(crate) fn excludes_partitions_of(&self, schema: &str, root: &str) -> bool {
-        if !self.follows_roots || self.takes(schema, root) {
+    pub(crate) fn excludes_partitions_of(&self, root: &TableName) -> bool {
+        if !self.follows_roots || self.takes(root) {
             return false;
         }
         let is_exception = self.tables.include.iter().any(|entry| {
-            entry.matches(&format!("{schema}.x{root}"))
-                && entry.matches(&format!("{schema}.{root}x"))
+            entry.matches(&format!("{}.x{}", root.schema, root.table))
+                && entry.matches(&format!("{root}x"))
         });
-        is_exception || self.excludes(schema, root)
+        is_exception || self.excludes(root)
     }
 
     /// The name under which the rest of the file knows the table: rules for columns, transforms.
-    pub(crate) fn known_as<'a>(&'a self, schema: &'a str, table: &'a str) -> (&'a str, &'a str) {
-        self.renamed(schema, table)
-            .map_or((schema, table), |renamed| {
-                (&renamed.before.0, &renamed.before.1)
-            })
+    pub(crate) fn known_as<'a>(&'a self, name: &'a TableName) -> &'a TableName {
+        self.renamed(name).map_or(name, |renamed| &renamed.before)
     }
 
-    fn renamed(&self, schema: &str, table: &str) -> Option<&Renamed> {
-        let is = |renamed: &&Renamed| renamed.now.0 == schema && renamed.now.1 == table;
-        self.renamed.iter().find(is)
+    fn renamed(&self, name: &TableName) -> Option<&Renamed> {
+        self.renamed.iter().find(|renamed| renamed.now == *name)
     }
 
     /// Whether a partition of a table that is ours is ours as well, which it is not if a list
     /// excludes it by its own name.
-    pub(crate) fn takes_leaf(&self, schema: &str, partition: &str) -> bool {
-        self.takes_child(schema, partition) || self.takes(schema, partition)
+    pub(crate) fn takes_leaf(&self, partition: &TableName) -> bool {
+        self.takes_child(partition) || self.takes(partition)
     }
 
     /// Whether a table that inherits from an outbox table is one as well.
-    pub(crate) fn takes_child(&self, schema: &str, child: &str) -> bool {
-        self.partitions && !self.excludes(schema, child)
+    pub(crate) fn takes_child(&self, child: &TableName) -> bool {
+        self.partitions && !self.excludes(child)
     }
 
     /// Whether any list is set. A connector for logical messages needs none.

@@ -52,7 +52,7 @@ impl<'c> SourceFacts<'c> {
                 continue;
             };
             let (relation, resolved) = selected.resolve(table, first)?;
-            let router = match route_table(connector, &relation.schema, &relation.table) {
+            let router = match route_table(connector, &relation.name) {
                 TableRouting::Routed(router) => Some((router.alias, router.options)),
                 TableRouting::ChangeEvents(_) => None,
                 TableRouting::Filtered | TableRouting::Unrouted(_) => continue,
@@ -78,7 +78,7 @@ impl<'c> SourceFacts<'c> {
                     .collect(),
                 has_unlisted_part: senders
                     .iter()
-                    .any(|sender| !connector.tables.takes(&sender.name.0, &sender.name.1)),
+                    .any(|sender| !connector.tables.takes(&sender.name)),
             });
         }
         Ok(Self {

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use super::facts::PublishedTable;
 use super::*;
+use crate::common::table::TableName;
 use crate::records::{PublishedColumn, router_of};
 
 const UPGRADE: Predecessor = Predecessor::Walpost(None);
@@ -24,7 +25,7 @@ struct Shape {
 }
 
 fn notices(predecessor: Predecessor, connector: &SourceConnector, shape: Shape) -> Vec<Diagnostic> {
-    let router = router_of(connector, "public", "outbox").ok();
+    let router = router_of(connector, &TableName::new("public", "outbox")).ok();
     let columns = ["payload", "aggregateid", "type"].map(|name| PublishedColumn {
         name: name.to_owned(),
         has_null_default: name == shape.with_default,

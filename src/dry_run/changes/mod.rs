@@ -110,9 +110,8 @@ impl ChangeEvents {
         let mut ours = BTreeSet::from([message_topic(connector)]);
         let mut others = BTreeSet::new();
         for table in Catalog::new(session).all_tables().await? {
-            let (schema, name) = &table.name;
-            let topic = fixed_change_topic(connector, schema, name);
-            let topic = topic.unwrap_or_else(|| raw_topic(connector, schema, name));
+            let topic = fixed_change_topic(connector, &table.name);
+            let topic = topic.unwrap_or_else(|| raw_topic(connector, &table.name));
             if omitted.is_listed(table.oid) {
                 ours.insert(topic);
             } else {

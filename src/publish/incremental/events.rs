@@ -311,14 +311,14 @@ impl IncrementalSnapshots {
     /// a partition that is created and dropped between two listings.
     fn record_table(&mut self, change: &Change<'_>) {
         let relation = change.relation;
-        let name = (relation.schema.clone(), relation.table.clone());
+        let name = relation.name.clone();
         let options = self.connector.change_events.as_ref();
         let signals = options.and_then(|it| it.signals.as_ref());
-        let is_signal = signals.is_some_and(|it| it.is(&name.0, &name.1));
+        let is_signal = signals.is_some_and(|it| it.is(&name));
         if !is_signal && is_change_table(&self.connector, route_table, &name) {
             self.checkpoints.is_dirty |= self.queue.add_streamed_table(relation.oid, name);
         }
-        if publishes_changes(&self.connector, &relation.schema, &relation.table) {
+        if publishes_changes(&self.connector, &relation.name) {
             self.record_layout(change);
         }
     }
@@ -330,7 +330,7 @@ impl IncrementalSnapshots {
         let options = self.connector.change_events.as_ref();
         let table = options.and_then(|it| it.signals.as_ref());
         if !matches!(change.operation, Operation::Insert { .. })
-            || !table.is_some_and(|table| table.is(&relation.schema, &relation.table))
+            || !table.is_some_and(|table| table.is(&relation.name))
         {
             return;
         }
@@ -384,7 +384,7 @@ impl IncrementalSnapshots {
             Some(String::from_utf8_lossy(change.new_text(position)?).into_owned())
         };
         let key: Option<Key> = plan.key.iter().map(text).collect();
-        let topic = |it: &Relation| fixed_change_topic(&self.connector, &it.schema, &it.table);
+        let topic = |it: &Relation| fixed_change_topic(&self.connector, &it.name);
         if key.is_some_and(|key| job.scan.awaits(&key))
             && topic(relation) == topic(&plan.relation)
             && let Some(window) = &mut planned.window

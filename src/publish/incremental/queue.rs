@@ -16,6 +16,7 @@ use super::rewrites::Rewrites;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
+use crate::common::table::TableName;
 use crate::config::syntax::key_list::NamedKeys;
 use crate::config::{SnapshotRequest, SourceConnector};
 use crate::observability::{SnapshotPhase, TableSnapshot};
@@ -270,7 +271,7 @@ impl Queue {
     }
 
     /// Records a table that appeared in the stream as published. Returns whether the offset must be updated.
-    pub(super) fn add_streamed_table(&mut self, oid: u32, name: (String, String)) -> bool {
+    pub(super) fn add_streamed_table(&mut self, oid: u32, name: TableName) -> bool {
         let is_new = self.known.published.add_streamed(oid, name);
         self.is_known_outdated |= is_new;
         is_new
@@ -796,7 +797,7 @@ mod tests {
             text(&mut queue)
         });
         assert!(Arc::ptr_eq(&texts[0], &texts[1]));
-        queue.add_streamed_table(7, ("s".to_owned(), "streamed".to_owned()));
+        queue.add_streamed_table(7, TableName::new("s", "streamed"));
         assert!(text(&mut queue).contains("streamed"));
     }
 

@@ -62,9 +62,8 @@ impl Pipeline {
             && before != now
         {
             let warning = Diagnostic::new(format!(
-                "the key columns of {}.{} have changed from ({}) to ({})",
-                relation.schema,
-                relation.table,
+                "the key columns of {} have changed from ({}) to ({})",
+                relation.name,
                 before.join(", "),
                 now.join(", ")
             ))
@@ -130,12 +129,11 @@ impl Pipeline {
                 if let Some(held) = &mut self.held {
                     held.ops = ops;
                     if let Item::Change(change) = item {
-                        let name = (
-                            change.relation.schema.clone(),
-                            change.relation.table.clone(),
+                        held.is_of_table = is_change_table(
+                            self.record_builder.connector(),
+                            route_table,
+                            &change.relation.name,
                         );
-                        held.is_of_table =
-                            is_change_table(self.record_builder.connector(), route_table, &name);
                     }
                 }
                 return Ok(true);

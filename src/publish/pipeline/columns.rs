@@ -34,7 +34,7 @@ impl UnusableColumns {
     }
 
     pub(in crate::publish) fn bind(&mut self, relation: &Relation, table: &ResolvedTable) {
-        let Ok(router) = router_of(&self.connector, &relation.schema, &relation.table) else {
+        let Ok(router) = router_of(&self.connector, &relation.name) else {
             self.faults.remove(&relation.oid);
             return;
         };

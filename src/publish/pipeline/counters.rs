@@ -236,28 +236,19 @@ impl DropReporter {
         if let (Dropped::NotRouted, Item::Change(change)) = (dropped, item)
             && self.unrouted.insert(change.relation.oid)
         {
-            let schema = &change.relation.schema;
-            let table = &change.relation.table;
             self.table_log.warn_once(
                 LogCode::TableNotRouted,
-                unrouted_warning(&self.connector, schema, table),
+                unrouted_warning(&self.connector, &change.relation.name),
             );
         }
         if let Item::Change(change) = item
             && matches!(change.operation, Operation::Truncate)
-            && publishes_changes(
-                &self.connector,
-                &change.relation.schema,
-                &change.relation.table,
-            )
+            && publishes_changes(&self.connector, &change.relation.name)
         {
             self.causes
                 .insert((change.relation.oid, MarkCause::Truncated), change.lsn);
-            let warning = Diagnostic::new(format!(
-                "a TRUNCATE of {}.{} is not published, because of skipped.operations or a transform, so \
-                 consumers keep its rows",
-                change.relation.schema, change.relation.table
-            ))
+            let warning = Diagnostic::new(format!("a TRUNCATE of {} is not published, because of skipped.operations or a transform, so \
+                 consumers keep its rows", change.relation.name))
             .step(Step::walpost("If the table has a key, delete them", &["verify", "--repair"]));
             self.table_log
                 .warn_once(LogCode::RowsChangedWithoutEvents, warning);

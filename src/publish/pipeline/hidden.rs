@@ -253,9 +253,9 @@ fn warn_of_former_names(
     for name in left_out {
         if present.iter().all(|(_, other)| other != name) {
             let warning = format!(
-                "walpost leaves the undecided column {}.{}.{name} out of the waiting changes that have it; the \
+                "walpost leaves the undecided column {}.{name} out of the waiting changes that have it; the \
                  catalog no longer has that name",
-                relation.schema, relation.table
+                relation.name
             );
             log.warn_once(LogCode::ColumnUndecided, warning);
         }

@@ -12,6 +12,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::common::record::FastMap;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::observability::MarkCause;
 use crate::postgres::Session;
@@ -21,7 +22,6 @@ use crate::publish::key_refusals::{
 use crate::publish::new_topic::SUFFIX;
 use crate::publish::tasks::publication::TableLog;
 use crate::records::{KeyFlaw, RecordKey, TopicOwners, fixed_change_topic, record_shape};
-use crate::source::catalog::TableName;
 use crate::source::incremental::Plan;
 use crate::source::row::{Change, Details, Operation, Relation};
 use crate::source::tables::StreamedCauses;
@@ -111,7 +111,7 @@ impl KeyGuard {
             }
         }
         let watched = WatchedTable {
-            name: (relation.schema.clone(), relation.table.clone()),
+            name: relation.name.clone(),
             has_new_topic: key.is_some() && self.has_new_topic(relation, resolved),
             key,
             identity_steps: steps,
@@ -129,7 +129,7 @@ impl KeyGuard {
                 shape.destination.topic != *stored
             }
             // A new table can stop the connector before the offset has it.
-            None => fixed_change_topic(connector, &relation.schema, &relation.table)
+            None => fixed_change_topic(connector, &relation.name)
                 .is_some_and(|topic| topic.ends_with(SUFFIX)),
         }
     }
@@ -209,9 +209,9 @@ impl KeyGuard {
 
     /// Fails if the rows of an incremental snapshot must not be published.
     pub(in crate::publish) fn verify_chunks(&mut self, plan: &Plan) -> Result<(), Failure> {
-        let name = (plan.relation.schema.clone(), plan.relation.table.clone());
-        if let Some(shared) = self.owners.claim(&self.connector, plan.oid, &name) {
-            return Err(topic_refusal(plan.oid, &name, &shared));
+        let name = &plan.relation.name;
+        if let Some(shared) = self.owners.claim(&self.connector, plan.oid, name) {
+            return Err(topic_refusal(plan.oid, name, &shared));
         }
         let key = RecordKey::of(&self.connector, &plan.relation, &plan.resolved);
         match key.and_then(|key| key.flaw_of_rows()) {
@@ -226,9 +226,8 @@ fn warn_of_skipping(log: Option<&TableLog>, code: LogCode, name: &TableName) {
         return;
     };
     let warning = format!(
-        "skipping the waiting changes of {}.{} that could replace or delete other rows; its new topic is complete \
-         after a snapshot",
-        name.0, name.1
+        "skipping the waiting changes of {name} that could replace or delete other rows; its new topic is complete \
+         after a snapshot"
     );
     log.warn_once(code, warning);
 }

@@ -421,7 +421,7 @@ fn resume_point_after(item: &Item<'_>) -> Option<ResumePoint> {
 
 fn log_truncate(change: &Change<'_>) {
     info!(
-        table = %format_args!("{}.{}", change.relation.schema, change.relation.table),
+        table = %change.relation.name,
         lsn = %change.lsn,
         "an outbox table was truncated; its events are not affected"
     );

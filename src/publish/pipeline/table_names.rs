@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::{FastMap, Origin, TableIndex};
+use crate::common::table::TableName;
 use crate::records::Item;
 use crate::source::row::Relation;
 
@@ -18,7 +19,7 @@ const RECENT_MAX: usize = 1 << 17;
 #[derive(Default)]
 pub(super) struct TableNames {
     /// Schema and table, by number. A renamed table gets a new number.
-    names: Vec<(String, String)>,
+    names: Vec<TableName>,
     numbers: FastMap<u32, usize>,
     /// The LSN and table number of the latest records with the shared index.
     recent: VecDeque<(Lsn, usize)>,
@@ -41,10 +42,9 @@ impl TableNames {
     fn index(&mut self, relation: &Relation, lsn: Lsn) -> TableIndex {
         let number = self.numbers.entry(relation.oid).or_insert(usize::MAX);
         let known = self.names.get(*number);
-        if known.is_none_or(|name| name.0 != relation.schema || name.1 != relation.table) {
+        if known.is_none_or(|name| *name != relation.name) {
             *number = self.names.len();
-            self.names
-                .push((relation.schema.clone(), relation.table.clone()));
+            self.names.push(relation.name.clone());
         }
         if let Some(own) = u8::try_from(*number).ok().filter(|it| *it < SHARED.0) {
             return TableIndex(own);
@@ -68,8 +68,7 @@ impl TableNames {
             TableIndex(own) if own < SHARED.0 => usize::from(own),
             _ => return None,
         };
-        let (schema, table) = self.names.get(number)?;
-        Some(format!("{schema}.{table}"))
+        self.names.get(number).map(TableName::to_string)
     }
 }
 
@@ -80,8 +79,7 @@ mod tests {
     fn row(names: &mut TableNames, oid: u32, table: &str, lsn: u64) -> Origin {
         let relation = Relation {
             oid,
-            schema: "s".to_owned(),
-            table: table.to_owned(),
+            name: TableName::new("s", table),
             replica_identity: b'd',
             columns: Vec::new(),
         };

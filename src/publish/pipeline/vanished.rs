@@ -41,7 +41,7 @@ impl VanishedValues {
             true
         };
         if keeps_removed_rows(connector, relation, table, has_deletes) {
-            let name = format!("{}.{}", relation.schema, relation.table);
+            let name = relation.name.to_string();
             self.tables.insert(relation.oid, name);
         } else {
             self.tables.remove(&relation.oid);

@@ -161,7 +161,7 @@ fn topics_of<'t>(
 ) -> BTreeSet<String> {
     tables
         .filter(|table| is_change_table(connector, route_table, &table.name))
-        .filter_map(|table| fixed_change_topic(connector, &table.name.0, &table.name.1))
+        .filter_map(|table| fixed_change_topic(connector, &table.name))
         .filter(|topic| is_topic(topic))
         .collect()
 }

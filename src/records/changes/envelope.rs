@@ -227,7 +227,7 @@ impl<'a> Envelope<'_, 'a> {
         let values = vec![
             image(before)?,
             image(after)?,
-            self.source(&relation.schema, &relation.table),
+            self.source(&relation.name.schema, &relation.name.table),
             self.transaction(),
             text(self.op.code()),
             Value::Int64(now_us / 1000),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
+use crate::common::table::TableName;
 use crate::config::{Converter, IdentityEffect, JsonConverter, SourceConnector, Transform};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{Item, RecordBuilder, described, fixed_change_topic, raw_topic, transform};
@@ -41,7 +42,7 @@ pub(crate) fn row_refusal(
     tables: &[CapturedTable],
 ) -> Option<String> {
     let relation = &plan.relation;
-    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let topic = raw_topic(connector, &relation.name);
     transform::possible_transforms(&connector.routing.transforms, topic)
         .into_iter()
         .find_map(|transform| transform_refusal(transform, plan.key.len()))
@@ -63,16 +64,14 @@ pub(crate) enum KeyOverlap {
 
 impl KeyOverlap {
     /// Passes a delete through the chain, under the table's own name and under `other`.
-    pub(crate) fn of(connector: &SourceConnector, plan: &Plan, other: &(String, String)) -> Self {
+    pub(crate) fn of(connector: &SourceConnector, plan: &Plan, other: &TableName) -> Self {
         let own = &plan.relation;
-        let topic = fixed_change_topic(connector, &own.schema, &own.table);
-        if topic != fixed_change_topic(connector, &other.0, &other.1) {
+        let topic = fixed_change_topic(connector, &own.name);
+        if topic != fixed_change_topic(connector, other) {
             return Self::None;
         }
         let mut renamed = Arc::clone(own);
-        let relation = Arc::make_mut(&mut renamed);
-        relation.schema.clone_from(&other.0);
-        relation.table.clone_from(&other.1);
+        Arc::make_mut(&mut renamed).name.clone_from(other);
         let keys = [own, &renamed].map(|it| probe_key(connector, it, plan));
         // This answer allows no delete on behalf of either table.
         let [Some(own_key), Some(other_key)] = keys else {
@@ -200,12 +199,11 @@ fn topic_refusal(
     plan: &Plan,
     tables: &[CapturedTable],
 ) -> Option<String> {
-    let topic = fixed_change_topic(connector, &plan.relation.schema, &plan.relation.table)?;
+    let topic = fixed_change_topic(connector, &plan.relation.name)?;
     let shares_topic = |other: &&CapturedTable| {
-        let (schema, table) = &other.name;
         other.origin.oid != plan.oid
             && !other.is_outbox
-            && fixed_change_topic(connector, schema, table).as_ref() == Some(&topic)
+            && fixed_change_topic(connector, &other.name).as_ref() == Some(&topic)
     };
     let other = tables.iter().find(shares_topic)?;
     Some(format!("it shares the topic {topic} with {}", other.label))

@@ -19,7 +19,7 @@ pub(in crate::records) fn with_record_key(
         }
     }
     let configured = relation.columns.iter().map(|column| {
-        let path = format!("{}.{}.{}", relation.schema, relation.table, column.name);
+        let path = format!("{}.{}", relation.name, column.name);
         options
             .key_columns
             .iter()

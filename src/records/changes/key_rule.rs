@@ -48,10 +48,9 @@ impl RecordKey {
         resolved: &ResolvedTable,
     ) -> Option<Self> {
         let options = connector.change_events.as_ref()?;
-        let Relation { schema, table, .. } = relation;
         // A key that lacks a column has its own error.
         if replaces_keys(connector)
-            || !publishes_changes(connector, schema, table)
+            || !publishes_changes(connector, &relation.name)
             || resolved.unsent.iter().any(|column| column.is_key)
         {
             return None;
@@ -70,7 +69,7 @@ impl RecordKey {
                 });
             }
         }
-        let path = format!("{schema}.{table}.{}", columns.first()?.name);
+        let path = format!("{}.{}", relation.name, columns.first()?.name);
         let is_named = options
             .key_columns
             .iter()

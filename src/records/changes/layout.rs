@@ -43,7 +43,7 @@ impl ValueLayout {
             names_connector: true,
             ..Self::default()
         };
-        let topic = raw_topic(connector, &relation.schema, &relation.table);
+        let topic = raw_topic(connector, &relation.name);
         for transform in transform::possible_transforms(&connector.routing.transforms, topic) {
             let refusal = |effect: &str| Err(format!("the transform {} {effect}", transform.alias));
             let is_envelope = layout.row.is_some();

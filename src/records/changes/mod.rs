@@ -142,7 +142,7 @@ impl ChangeTable {
         let schemas = TableSchemas::new(table, &builder.connector, &builder.blocks);
         let connector = &builder.connector;
         Self {
-            is_hidden: connector.reads_only_signals(&relation.schema, &relation.table),
+            is_hidden: connector.reads_only_signals(&relation.name),
             key_problem: key_problem(connector, relation, resolved),
             template: Template::new(relation, table, &schemas, builder),
             schemas,

@@ -82,7 +82,7 @@ pub(crate) fn hides_any_column(
     } else {
         vec![Hiding::Nothing; relation.columns.len()]
     };
-    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let topic = raw_topic(connector, &relation.name);
     let key_columns = keyed
         .columns
         .iter()

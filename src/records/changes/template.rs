@@ -89,8 +89,8 @@ impl Template {
             ),
             format!(
                 r#","schema":{},"table":{},"txId":"#,
-                quoted(&relation.schema),
-                quoted(&relation.table)
+                quoted(&relation.name.schema),
+                quoted(&relation.name.table)
             ),
         ];
         let row = Object::new(*value, &schemas.envelope, &table.columns);

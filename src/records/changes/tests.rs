@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
+use crate::common::table::TableName;
 use crate::common::xid::FullXid;
 use crate::config::{WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
@@ -127,8 +128,7 @@ fn the_template_writes_what_the_envelope_writes() {
         });
         let relation = Arc::new(Relation {
             oid: 7,
-            schema: "public".to_owned(),
-            table: "t".to_owned(),
+            name: TableName::new("public", "t"),
             replica_identity: b'd',
             columns: columns.into(),
         });

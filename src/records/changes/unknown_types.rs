@@ -14,9 +14,7 @@ pub(crate) fn unknown_columns(
     rules: &[ColumnRule],
 ) -> Vec<usize> {
     let options = &connector.routing.values;
-    if options.include_unknown.is_some()
-        || !publishes_changes(connector, &relation.schema, &relation.table)
-    {
+    if options.include_unknown.is_some() || !publishes_changes(connector, &relation.name) {
         return Vec::new();
     }
     let mut positions = Vec::new();

@@ -6,6 +6,7 @@ use serde::de::IgnoredAny;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
+use crate::common::table::TableName;
 use crate::config::{
     ComputedColumn, SourceConnector, TransformKind, WorkerPairs, source_from_pairs,
 };
@@ -79,8 +80,7 @@ fn describe(columns: &[Given<'_>]) -> (Arc<Relation>, TableFacts) {
     });
     let relation = Relation {
         oid: 1,
-        schema: "public".to_owned(),
-        table: "outbox".to_owned(),
+        name: TableName::new("public", "outbox"),
         replica_identity: b'd',
         columns: described.collect(),
     };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::{Dropped, Item, Notices, Outcome, RecordBuilder};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{CommitInfo, Lsn};
+use crate::common::table::TableName;
 use crate::config::{self, InvalidOp, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::source::row::{
@@ -68,8 +69,7 @@ fn builder(more: &[(&str, &str)]) -> RecordBuilder {
 fn relation() -> Arc<Relation> {
     Arc::new(Relation {
         oid: 7,
-        schema: "public".to_owned(),
-        table: "outbox".to_owned(),
+        name: TableName::new("public", "outbox"),
         replica_identity: b'd',
         columns: COLUMNS
             .iter()

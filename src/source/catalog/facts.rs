@@ -11,8 +11,9 @@
 use std::collections::HashMap;
 
 use super::types::{ColumnType, Types};
-use super::{COLUMNS, Catalog, Column, KEYS, Key, LooseKey, Table, TableName, select};
+use super::{COLUMNS, Catalog, Column, KEYS, Key, LooseKey, Table, select};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::ChangeEvents;
 use crate::postgres::literal;
 use crate::source::pgoutput::TypeName;
@@ -64,10 +65,7 @@ impl Catalog<'_> {
         change_events: Option<&ChangeEvents>,
         hints: &Hints,
     ) -> Result<Description, Failure> {
-        let attempt = format!(
-            "read the catalog for {}.{}",
-            relation.schema, relation.table
-        );
+        let attempt = format!("read the catalog for {}", relation.name);
         let by_oid = format!("c.oid = {}", relation.oid);
         let own = self.keyed_table(&attempt, &by_oid).await?;
         let is_gone = own.is_none();
@@ -103,8 +101,7 @@ impl Catalog<'_> {
         own: &Origin<'r>,
         roots: &[TableName],
     ) -> Result<Option<Origin<'r>>, Failure> {
-        let name = (own.relation.schema.clone(), own.relation.table.clone());
-        for (schema, table) in std::iter::once(&name).chain(roots) {
+        for TableName { schema, table } in std::iter::once(&own.relation.name).chain(roots) {
             let by_name = format!(
                 "n.nspname = {} AND c.relname = {}",
                 literal(schema),
@@ -207,9 +204,8 @@ impl Origin<'_> {
 
     /// Whether `message.key.columns` names the column.
     fn is_configured(&self, column: &str) -> bool {
-        let Relation { schema, table, .. } = self.relation;
         let mut patterns = self.change_events.iter().flat_map(|it| &it.key_columns);
-        patterns.any(|pattern| pattern.matches(&format!("{schema}.{table}.{column}")))
+        patterns.any(|pattern| pattern.matches(&format!("{}.{column}", self.relation.name)))
     }
 
     fn has_configured_key(&self) -> bool {

@@ -72,7 +72,7 @@ fn added_after_creation<'a>(
     for table in tables {
         let by_name = publication.tables.get(&table.oid);
         let by_name = by_name.filter(|_| is_gapless.get(&table.oid) != Some(&true));
-        let by_schema = publication.schemas.get(&table.name.0).filter(|it| {
+        let by_schema = publication.schemas.get(&table.name.schema).filter(|it| {
             table.ancestors.is_empty() && table.oid < it.oid && !was_named_before(&table.oid, it)
         });
         found.extend(by_name.into_iter().chain(by_schema).map(|it| (it, table)));

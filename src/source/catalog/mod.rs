@@ -46,7 +46,7 @@ pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
 pub(crate) use publication_updates::{PublicationRows, UpdateCount};
 pub(super) use selection::Selection;
 pub(crate) use storage::Storage;
-pub(crate) use table::{Column, Key, Renamed, Table, TableName};
+pub(crate) use table::{Column, Key, Renamed, Table};
 pub(crate) use type_members::TypeMembers;
 pub(super) use types::{Types, text_type};
 
@@ -229,7 +229,7 @@ impl<'a> Catalog<'a> {
 
     async fn read_tables(self, sql: &str) -> Result<Vec<Table>, Failure> {
         let mut tables: Vec<Table> = self.json("read tables from the catalog", sql).await?;
-        tables.retain(|it| !TableFilter::is_repack_table(&it.name.0, &it.name.1));
+        tables.retain(|it| !TableFilter::is_repack_table(&it.name));
         Ok(table::link(tables))
     }
 

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
-use super::{Catalog, Table, TableName, oid_array};
+use super::{Catalog, Table, oid_array};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 
 const ATTEMPT: &str = "list the names of all tables";
 
@@ -19,9 +20,10 @@ pub(in crate::source) struct CatalogNames {
 impl CatalogNames {
     /// Each `schema.table.column`.
     pub(in crate::source) fn column_paths(&self) -> impl Iterator<Item = String> {
-        self.tables.iter().flat_map(|((schema, table), columns)| {
-            let columns = columns.iter();
-            columns.map(move |column| format!("{schema}.{table}.{column}"))
+        self.tables.iter().flat_map(|(table, columns)| {
+            columns
+                .iter()
+                .map(move |column| format!("{table}.{column}"))
         })
     }
 }

@@ -5,8 +5,9 @@ use std::collections::{HashMap, HashSet};
 
 use serde::Deserialize;
 
-use super::{Catalog, Column, Table, TableName, oid_array, with_ancestors, with_descendants};
+use super::{Catalog, Column, Table, oid_array, with_ancestors, with_descendants};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::{LockWait, literal};
@@ -82,15 +83,15 @@ impl Publication {
     fn covers(&self, table: &Table) -> bool {
         self.all_tables
             || self.tables.contains_key(&table.oid)
-            || self.schemas.contains_key(&table.name.0)
+            || self.schemas.contains_key(&table.name.schema)
     }
 
     fn covers_ancestor(&self, table: &Table) -> bool {
         let mut ancestors = table.ancestors.iter().zip(&table.ancestor_names);
-        ancestors.any(|(oid, (schema, _))| {
+        ancestors.any(|(oid, name)| {
             (self.all_tables && self.via_root)
                 || self.tables.contains_key(oid)
-                || self.schemas.contains_key(schema)
+                || self.schemas.contains_key(&name.schema)
         })
     }
 
@@ -123,7 +124,7 @@ impl Publication {
 
     /// The row with the sender's column list and row filter. Neither applies in a published schema.
     fn restriction(&self, sender: &Table) -> Option<&Member> {
-        let applies = self.has(sender) && !self.schemas.contains_key(&sender.name.0);
+        let applies = self.has(sender) && !self.schemas.contains_key(&sender.name.schema);
         self.tables.get(&sender.oid).filter(|_| applies)
     }
 

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Catalog, Table, TableName};
+use super::{Catalog, Table};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::TableFilter;
 
 /// What a connector's lists select.
@@ -45,9 +46,7 @@ impl Selection {
     pub(in crate::source) fn new(filter: &TableFilter, catalog: &[Table]) -> Self {
         let excluded_roots: HashSet<u32> = catalog
             .iter()
-            .filter(|table| {
-                table.partitioned && filter.excludes_partitions_of(&table.name.0, &table.name.1)
-            })
+            .filter(|table| table.partitioned && filter.excludes_partitions_of(&table.name))
             .map(|table| table.oid)
             .collect();
         let takes = |table: &Table| {
@@ -63,7 +62,7 @@ impl Selection {
             {
                 return false;
             }
-            filter.takes(&table.name.0, &table.name.1)
+            filter.takes(&table.name)
         };
         let listed: HashMap<u32, &TableName> = catalog
             .iter()
@@ -74,16 +73,15 @@ impl Selection {
         let mut children = Vec::new();
         for table in catalog {
             selection.existing.insert(table.oid);
-            let (schema, name) = &table.name;
-            if filter.excludes(schema, name) {
+            if filter.excludes(&table.name) {
                 let entry = (table.name.clone(), !table.ancestors.is_empty());
                 selection.excluded.insert(table.oid, entry);
             }
             let root = table.ancestors.iter().rfind(|oid| listed.contains_key(oid));
             let parent = table.parents.iter().find(|oid| listed.contains_key(oid));
-            let parent = parent.filter(|_| filter.takes_child(schema, name));
+            let parent = parent.filter(|_| filter.takes_child(&table.name));
             if table.is_unpublishable {
-                let outbox = root.filter(|_| filter.takes_leaf(schema, name)).or(parent);
+                let outbox = root.filter(|_| filter.takes_leaf(&table.name)).or(parent);
                 if takes(table) || outbox.is_some() {
                     selection.unpublishable.insert(table.oid, outbox.copied());
                 }

@@ -5,12 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 use serde::Deserialize;
 
 use crate::common::diagnostic::Step;
+use crate::common::table::TableName;
 use crate::common::xid::Xid;
 use crate::config::TableFilter;
-use crate::postgres::{identifier, qualified};
-
-/// A table's name: schema and table.
-pub(crate) type TableName = (String, String);
+use crate::postgres::identifier;
 
 /// The transaction that last gave a table its name or its owner, and that owner.
 pub(crate) type Renamed = (Xid, u32);
@@ -123,17 +121,17 @@ impl Key {
 impl Table {
     /// `schema.table`, for people.
     pub(crate) fn label(&self) -> String {
-        format!("{}.{}", self.name.0, self.name.1)
+        self.name.to_string()
     }
 
     /// `"schema"."table"`, for the server.
     pub(crate) fn qualified(&self) -> String {
-        qualified(&self.name.0, &self.name.1)
+        self.name.quoted()
     }
 
     /// The steps that let `user` read it.
     pub(crate) fn grant_steps(&self, user: &str) -> Vec<Step> {
-        let schema = identifier(&self.name.0);
+        let schema = identifier(&self.name.schema);
         let user = identifier(user);
         Step::statements(
             "As the table's owner, grant the privileges",
@@ -151,9 +149,8 @@ impl Table {
 
     /// The name that predicates and column rules see.
     pub(crate) fn configured_name(&self, filter: &TableFilter) -> TableName {
-        let (schema, table) = self.listed_parent.as_ref().unwrap_or(&self.name);
-        let (schema, table) = filter.known_as(schema, table);
-        (schema.to_owned(), table.to_owned())
+        let name = self.listed_parent.as_ref().unwrap_or(&self.name);
+        filter.known_as(name).clone()
     }
 
     pub(crate) fn column(&self, name: &str) -> Option<&Column> {
@@ -195,7 +192,7 @@ impl Table {
         if via_root || !self.partitioned {
             return vec![self];
         }
-        let is_taken = |leaf: &&Table| filter.takes_leaf(&leaf.name.0, &leaf.name.1);
+        let is_taken = |leaf: &&Table| filter.takes_leaf(&leaf.name);
         self.leaves().filter(is_taken).collect()
     }
 

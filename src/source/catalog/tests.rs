@@ -2,11 +2,12 @@
 
 use super::table::{Key, assemble, link};
 use super::{Column, Member, Publication, Table};
+use crate::common::table::TableName;
 
 fn table(oid: u32, schema: &str, partitioned: bool, parents: &[u32]) -> Table {
     Table {
         oid,
-        name: (schema.to_owned(), format!("t{oid}")),
+        name: TableName::new(schema, format!("t{oid}")),
         partitioned,
         identity: 'd',
         is_described: true,

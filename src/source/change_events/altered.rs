@@ -211,8 +211,8 @@ fn has_same_names(table: &Table) -> String {
          SELECT FROM unnest(ARRAY[{}]::int[], ARRAY[{}]::text[]) described (number, name) \
          WHERE name IS DISTINCT FROM (pg_identify_object_as_address('pg_class'::regclass, {oid}, number)).object_names[3])",
         literal(&table.sql),
-        literal(&table.name.0),
-        literal(&table.name.1),
+        literal(&table.name.schema),
+        literal(&table.name.table),
         Vec::from_iter(numbers).join(", "),
         Vec::from_iter(names).join(", ")
     )

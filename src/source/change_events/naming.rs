@@ -4,19 +4,19 @@
 //!
 //! A rename stops nothing, because the new name is a new topic, which needs a snapshot anyway.
 
+use crate::common::table::TableName;
 use crate::config::{Pattern, Renamed, SourceConnector};
 use crate::offset::Own;
-use crate::source::catalog::TableName;
 use crate::source::{Inventory, RouteTable, TableRouting};
 
 /// Whether the connector has change events, and no router takes the table of this name.
 pub(crate) fn is_change_table(
     connector: &SourceConnector,
     routing: RouteTable,
-    (schema, table): &TableName,
+    name: &TableName,
 ) -> bool {
     connector.change_events.is_some()
-        && !matches!(routing(connector, schema, table), TableRouting::Routed(_))
+        && !matches!(routing(connector, name), TableRouting::Routed(_))
 }
 
 /// The connector with the current names of its renamed outbox tables.
@@ -44,21 +44,18 @@ impl Deselected {
         inventory: &Inventory,
     ) -> Self {
         let mut found = Self::default();
-        let label = |schema: &str, table: &str| format!("{schema}.{table}");
         let is_renamed = |oid: u32| inventory.renamed.iter().any(|table| table.oid == oid);
         let selected = inventory.own.iter().filter_map(|(oid, own)| match own {
-            Own::Table(schema, table) if !is_renamed(*oid) => Some(label(schema, table)),
+            Own::Table(name) if !is_renamed(*oid) => Some(name.to_string()),
             _ => None,
         });
         let selected: Vec<String> = selected.collect();
         for Renamed { before, now, .. } in &inventory.renamed {
-            if !is_change_table(connector, routing, before)
-                || !connector.tables.names(&before.0, &before.1)
-            {
+            if !is_change_table(connector, routing, before) || !connector.tables.names(before) {
                 continue;
             }
-            let before = label(&before.0, &before.1);
-            let now = label(&now.0, &now.1);
+            let before = before.to_string();
+            let now = now.to_string();
             let text = format!(
                 "table {before} was renamed to {now}, which is not selected, so it is no longer published"
             );

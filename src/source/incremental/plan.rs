@@ -353,8 +353,7 @@ fn relation<'a>(
     });
     Relation {
         oid: table.oid,
-        schema: captured.name.0.clone(),
-        table: captured.name.1.clone(),
+        name: captured.name.clone(),
         replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
         columns: columns.collect(),
     }

@@ -7,6 +7,7 @@ use super::correction::{UnmatchedEntry, describe};
 use super::unmatched::Matcher;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::{Matching, NamedEntry, NamedObject, Pattern, SourceConnector, with_plain_dots};
 use crate::offset::{HiddenNames, Treatment};
 use crate::source::SelectedTables;
@@ -161,13 +162,13 @@ fn names_in(stored: &HiddenNames) -> CatalogNames {
             .collect();
         let labels = table.roots.iter().chain([label]);
         for (schema, name) in labels.filter_map(|label| label.split_once('.')) {
-            let name = (schema.to_owned(), name.to_owned());
+            let name = TableName::new(schema, name);
             names.tables.push((name, hidden.clone()));
         }
     }
     names.tables.retain(|(_, hidden)| !hidden.is_empty());
     for table in &stored.excluded {
-        names.schemas.push(table.name.0.clone());
+        names.schemas.push(table.name.schema.clone());
         names.tables.push((table.name.clone(), Vec::new()));
     }
     names

@@ -3,6 +3,7 @@ use std::collections::HashSet;
 use super::EntryTest;
 use super::hiding::hash;
 use super::unmatched::warnings;
+use crate::common::table::TableName;
 use crate::config::{Renamed, SourceConnector};
 use crate::offset::HiddenNames;
 use crate::source::catalog::CatalogNames;
@@ -12,7 +13,7 @@ const CHANGES: (&str, &str) = ("change.events", "true");
 fn catalog() -> CatalogNames {
     let table = |schema: &str, table: &str, columns: &str| {
         let columns = columns.split(' ').map(str::to_owned).collect();
-        ((schema.to_owned(), table.to_owned()), columns)
+        (TableName::new(schema, table), columns)
     };
     CatalogNames {
         schemas: ["empty", "public", "t1"].map(str::to_owned).into(),
@@ -72,7 +73,7 @@ fn an_expression_that_spells_out_a_name_is_told_to_escape_its_special_characters
         let mut names = catalog();
         names
             .tables
-            .push((("public".to_owned(), table.to_owned()), Vec::new()));
+            .push((TableName::new("public", table), Vec::new()));
         let entries = Vec::from_iter(connector.named.iter());
         let found = warnings(&entries, &connector.tables, names);
         assert_eq!(found.len(), usize::from(is_unmatched), "{list}: {found:?}");
@@ -110,8 +111,8 @@ fn a_renamed_outbox_still_has_its_former_name() {
     assert_eq!(unmatched(&connector).len(), 2);
     let renamed = Renamed {
         oid: 1,
-        before: ("public".to_owned(), "old".to_owned()),
-        now: ("public".to_owned(), "outbox".to_owned()),
+        before: TableName::new("public", "old"),
+        now: TableName::new("public", "outbox"),
     };
     assert_eq!(unmatched(&connector.following(vec![renamed])).len(), 0);
 }

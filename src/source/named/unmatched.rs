@@ -158,7 +158,7 @@ impl Candidates {
         let (names, future) = match object {
             NamedObject::Schema => (catalog.schemas.clone(), Vec::new()),
             NamedObject::Table => {
-                let labels = tables.map(|((schema, table), _)| format!("{schema}.{table}"));
+                let labels = tables.map(|(name, _)| name.to_string());
                 (labels.collect(), in_each_schema(NEW_NAME))
             }
             NamedObject::Column => (
@@ -166,12 +166,12 @@ impl Candidates {
                 in_each_schema(&format!("{NEW_NAME}.{NEW_NAME}")),
             ),
             NamedObject::ColumnOrTable => {
-                let labels = tables.map(|((schema, table), _)| format!("{schema}.{table}"));
+                let labels = tables.map(|(name, _)| name.to_string());
                 let future = in_each_schema(&format!("{NEW_NAME}.{NEW_NAME}"));
                 (catalog.column_paths().chain(labels).collect(), future)
             }
             NamedObject::OutboxColumn | NamedObject::Field | NamedObject::KeyField => {
-                let selected = tables.filter(|((schema, table), _)| filter.takes(schema, table));
+                let selected = tables.filter(|(name, _)| filter.takes(name));
                 let columns = selected.flat_map(|(_, columns)| columns.iter().cloned());
                 (columns.collect(), Vec::new())
             }

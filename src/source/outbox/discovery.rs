@@ -1,7 +1,8 @@
 //! Which tables of a database look like an outbox, and which of their columns is which.
 
 use crate::common::error::Failure;
-use crate::postgres::{Session, qualified};
+use crate::common::table::TableName;
+use crate::postgres::Session;
 use crate::source::Catalog;
 use crate::source::catalog::Table;
 
@@ -61,32 +62,27 @@ impl OutboxColumns {
 /// A table that looks like an outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OutboxTable {
-    /// Its schema.
-    pub(crate) schema: String,
-    /// Its name.
-    pub(crate) name: String,
+    pub(crate) name: TableName,
     /// Its columns.
     pub(crate) columns: OutboxColumns,
 }
 
 impl OutboxTable {
     fn new(table: &Table) -> Result<Self, &'static str> {
-        let (schema, name) = table.name.clone();
         Ok(Self {
-            schema,
-            name,
+            name: table.name.clone(),
             columns: OutboxColumns::find(&column_names(table))?,
         })
     }
 
     /// `schema.table`, for people.
     pub(crate) fn label(&self) -> String {
-        format!("{}.{}", self.schema, self.name)
+        self.name.to_string()
     }
 
     /// `"schema"."table"`, for the server.
     pub(crate) fn qualified(&self) -> String {
-        qualified(&self.schema, &self.name)
+        self.name.quoted()
     }
 
     /// The tables that look like an outbox.

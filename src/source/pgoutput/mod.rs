@@ -10,6 +10,7 @@ pub(crate) mod streamed;
 use std::ops::Range;
 
 use super::row::{Relation, ReplicationOrigin};
+use crate::common::table::TableName;
 use crate::postgres::protocol::text_span;
 use crate::postgres::row::{Column, Span};
 use crate::postgres::{Cursor, Malformed};
@@ -272,7 +273,7 @@ fn logical_message(cursor: &mut Cursor<'_>, bytes: &[u8]) -> Result<Message, Mal
 fn relation(cursor: &mut Cursor<'_>) -> Result<Relation, Malformed> {
     let oid = cursor.u32("the oid of Relation")?;
     let schema = cursor.text("the schema of Relation")?;
-    let table = cursor.text("the name of Relation")?.to_owned();
+    let table = cursor.text("the name of Relation")?;
     let replica_identity = cursor.u8("the replica identity of Relation")?;
     let count = cursor.u16("the number of columns of Relation")? as usize;
     // A column takes at least 10 bytes: flags, an empty name, oid, modifier.
@@ -290,8 +291,7 @@ fn relation(cursor: &mut Cursor<'_>) -> Result<Relation, Malformed> {
     }
     Ok(Relation {
         oid,
-        schema: schema_name(schema),
-        table,
+        name: TableName::new(schema_name(schema), table),
         replica_identity,
         columns,
     })

@@ -86,7 +86,7 @@ fn reads_a_relation_with_its_columns() {
         panic!("not a relation")
     };
     assert_eq!(
-        (relation.schema.as_str(), relation.table.as_str()),
+        (relation.name.schema.as_str(), relation.name.table.as_str()),
         ("Sales-EU", "OutBox.Événements")
     );
     assert_eq!(relation.columns[0].type_modifier, -1);

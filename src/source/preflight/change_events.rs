@@ -76,7 +76,7 @@ impl Check<'_> {
     fn find_signal_table(&mut self, tables: &[Table]) {
         let options = self.connector.change_events.as_ref();
         if let Some(signals) = options.and_then(|it| it.signals.as_ref())
-            && !tables.iter().any(|it| signals.is(&it.name.0, &it.name.1))
+            && !tables.iter().any(|it| signals.is(&it.name))
         {
             self.warnings.push(
                 "the table of signal.data.collection does not exist; signals are lost until it does and \

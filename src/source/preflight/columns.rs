@@ -7,14 +7,15 @@ use tokio_postgres::types::{Kind, Type};
 use super::{Check, Severity};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::log::LogCode;
+use crate::common::table::TableName;
 use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
-use crate::source::catalog::{Column, Table, TableName};
+use crate::source::catalog::{Column, Table};
 use crate::source::tables::Probes;
 
 const HEADERS: &str = "table.field.event.headers";
 
 /// Finds the routing of a table by schema and name. The caller provides it, because `source` knows no topics.
-pub(crate) type RouteTable = for<'c> fn(&'c SourceConnector, &str, &str) -> TableRouting<'c>;
+pub(crate) type RouteTable = for<'c> fn(&'c SourceConnector, &TableName) -> TableRouting<'c>;
 
 /// What the chain of transforms does with a table's inserts.
 pub(crate) enum TableRouting<'c> {
@@ -66,11 +67,11 @@ impl<'a> Check<'a> {
         let mut names = vec![table.configured_name(&connector.tables)];
         if table.leaves().next().is_some() && !via_root {
             names = table.leaves().map(|leaf| leaf.name.clone()).collect();
-            names.retain(|(schema, leaf)| connector.tables.takes_leaf(schema, leaf));
+            names.retain(|leaf| connector.tables.takes_leaf(leaf));
         }
         names
             .iter()
-            .map(|(schema, name)| (self.routing)(connector, schema, name))
+            .map(|name| (self.routing)(connector, name))
             .collect()
     }
 
@@ -200,7 +201,7 @@ impl<'a> Check<'a> {
     /// Why an existing column does not reach the router.
     fn obstacle(
         &self,
-        (schema, table): &TableName,
+        table: &TableName,
         column: &Column,
         sent: Option<&[&Column]>,
     ) -> Option<Diagnostic> {
@@ -222,7 +223,7 @@ impl<'a> Check<'a> {
 )).see("docs/table-changes.md"));
         }
         let filter = &self.connector.routing.columns.filter;
-        (!filter.takes(&format!("{schema}.{table}.{}", column.name)))
+        (!filter.takes(&format!("{table}.{}", column.name)))
             .then(|| "column.include.list or column.exclude.list leaves it out".into())
     }
 }

@@ -468,10 +468,7 @@ impl<'a> Check<'a> {
         self.is_before_changes = true;
         let tables = self.tables().await?;
         for table in &self.connector.tables.renamed {
-            self.notes.push(format!(
-                "{}.{} is now {}.{}; its rows are still published; put the new name into table.include.list",
-                table.before.0, table.before.1, table.now.0, table.now.1
-            ));
+            self.notes.push(format!("{} is now {}; its rows are still published; put the new name into table.include.list", table.before, table.now));
         }
         if slot.is_none() && self.connector.snapshot.mode != SnapshotMode::NoData {
             for problem in self.unreadable(&tables) {

@@ -223,12 +223,9 @@ fn may_need_partition_names(connector: &SourceConnector, tables: &[Table]) -> bo
         || transforms.any(|transform| transform.predicate.is_some())
         || !connector.snapshot.select_overrides.is_empty();
     tables.iter().any(|table| {
-        let (schema, name) = &table.name;
-        let leaves_out = table
-            .leaves()
-            .any(|leaf| !filter.takes_leaf(&leaf.name.0, &leaf.name.1));
+        let leaves_out = table.leaves().any(|leaf| !filter.takes_leaf(&leaf.name));
         !table.ancestors.is_empty()
-            || (table.partitioned && (has_rules || leaves_out || !filter.takes(schema, name)))
+            || (table.partitioned && (has_rules || leaves_out || !filter.takes(&table.name)))
     })
 }
 

@@ -6,11 +6,12 @@ use super::{Check, Severity};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::TableName;
 use crate::common::text::counted;
 use crate::config::Autocreate;
-use crate::postgres::{identifier, qualified};
+use crate::postgres::identifier;
 use crate::source::ReplicationSlot;
-use crate::source::catalog::{Catalog, Publication, Table, TableName};
+use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::change_events::publication::{replaces_all_tables, takes_every_table};
 use crate::source::publication::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::other_readers::OtherReaders;
@@ -297,7 +298,7 @@ impl Check<'_> {
     }
 
     fn excludes(&self, table: &Table) -> bool {
-        self.connector.tables.excludes(&table.name.0, &table.name.1)
+        self.connector.tables.excludes(&table.name)
     }
 
     /// Warns where an exclusion has no effect, or skips outbox events.
@@ -468,7 +469,7 @@ impl Check<'_> {
         let statements = safeguard.iter().chain([&statement]);
         self.planned.extend(statements.cloned());
         self.changes.push(PublicationChange {
-            table: qualified(&table.0, &table.1),
+            table: table.quoted(),
             statement,
             safeguard,
             missing,
@@ -494,9 +495,10 @@ impl Check<'_> {
             let statement = alter_statement(&settings.name, "DROP", table, has_children);
             if let Some(reader) = &existing.other_reader {
                 let warning = Diagnostic::new(format!(
-                    "publication \"{}\" keeps {}.{}, which table.include.list does not match, because \
+                    "publication \"{}\" keeps {table}, which table.include.list does not match, because \
                      {reader} may need it",
-                    settings.name, table.0, table.1
+                    settings.name
+
                 ))
                 .detail(format!("To give each connector its own publication.name, {}", switch_steps()))
                 .detail("Removing the table from the publication loses its later events for every reader.")
@@ -557,7 +559,7 @@ impl Check<'_> {
 
     /// Partitions count under their own names, and some are not taken by them.
     fn by_name_only(&mut self, table: &Table, leaves: &[&Table]) {
-        let takes = |leaf: &Table| self.connector.tables.takes_leaf(&leaf.name.0, &leaf.name.1);
+        let takes = |leaf: &Table| self.connector.tables.takes_leaf(&leaf.name);
         let passed_over = leaves.iter().filter(|leaf| !takes(leaf)).count();
         if passed_over > 0 && !self.connector.tables.partitions {
             self.notes.push(format!(

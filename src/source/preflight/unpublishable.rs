@@ -52,7 +52,7 @@ impl Check<'_> {
 
     /// A wide pattern also matches scratch tables, which must not stop the connector.
     fn has_router_columns(&self, table: &Table) -> bool {
-        match (self.routing)(self.connector, &table.name.0, &table.name.1) {
+        match (self.routing)(self.connector, &table.name) {
             TableRouting::Routed(router) => self.column_problems(table, &[router], None).is_empty(),
             _ => false,
         }

@@ -99,10 +99,8 @@ async fn obstacle(check: &Check<'_>, publication: &Publication) -> Result<Option
         .filter(|member| member.has_row_filter || member.column_list.is_some())
         .map(|member| &member.name)
         .min();
-    if let Some((schema, table)) = restricted {
-        return Ok(Some(format!(
-            "{schema}.{table} has a row filter or a column list"
-        )));
+    if let Some(table) = restricted {
+        return Ok(Some(format!("{table} has a row filter or a column list")));
     }
     let mut oids: BTreeSet<u32> = publication.tables.keys().copied().collect();
     oids.extend(&check.routed);

@@ -7,7 +7,7 @@
 use tracing::debug;
 
 use crate::common::error::Failure;
-use crate::postgres::{LockWait, Session, identifier, qualified};
+use crate::postgres::{LockWait, Session, identifier};
 use crate::source::catalog::{Catalog, Publication};
 
 /// Far below the size of the server's lock table, and locked in a fraction of `deadlock_timeout`.
@@ -87,7 +87,5 @@ async fn drop_abandoned_drafts(session: &Session) -> Result<(), Failure> {
 
 fn member_names(publication: &Publication) -> Vec<String> {
     let members = publication.tables.values();
-    members
-        .map(|it| qualified(&it.name.0, &it.name.1))
-        .collect()
+    members.map(|it| it.name.quoted()).collect()
 }

@@ -21,16 +21,17 @@ pub(super) mod row_filter;
 pub(super) mod switch;
 pub(super) mod updates;
 
-use super::catalog::{Catalog, Publication, Table, TableName};
+use super::catalog::{Catalog, Publication, Table};
 use super::change_events::publication::{Operations, comment_statement, is_left_out, members};
 use super::preflight::{RouteTable, coverage_at_start, lists_as_read};
 use super::tables::{LastListing, LostRestriction};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::common::table::TableName;
 use crate::config::{Autocreate, InvalidOp, SourceConnector, TransformKind};
 use crate::postgres::{
-    LockWait, Session, identifier, is_refusal, is_unknown_table, qualified, try_with_locks,
+    LockWait, Session, identifier, is_refusal, is_unknown_table, try_with_locks,
 };
 use coverage::Coverage;
 use draft::{TABLES_PER_TRANSACTION, create_in_batches};
@@ -217,9 +218,9 @@ pub(super) fn creation_disabled(name: &str, statements: Vec<String>) -> Diagnost
 }
 
 /// A table in a publication's statement. Without `ONLY`, it would stand for its children too.
-fn member((schema, table): &TableName, has_children: bool) -> String {
+fn member(table: &TableName, has_children: bool) -> String {
     let only = if has_children { "ONLY " } else { "" };
-    format!("{only}{}", qualified(schema, table))
+    format!("{only}{}", table.quoted())
 }
 
 /// Rejects a publication that the connector's mode cannot maintain. `replacement` says how to get another one.

@@ -470,8 +470,7 @@ impl<'c> Autoset<'c> {
 
     fn entry(&self, table: &Table) -> Result<Option<&'c ReplicaIdentity>, String> {
         let connector = self.connector;
-        let (schema, name) = connector.tables.known_as(&table.name.0, &table.name.1);
-        let label = format!("{schema}.{name}");
+        let label = connector.tables.known_as(&table.name).to_string();
         let entries = connector.change_events.iter().flat_map(|it| &it.identities);
         let matching = entries.filter(|(pattern, _)| pattern.matches(&label));
         let mut identities = matching.map(|(_, identity)| identity);

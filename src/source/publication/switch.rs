@@ -134,7 +134,7 @@ impl<'a> PublicationSwitch<'a> {
         self.tables
             .iter()
             .flat_map(|table| table.published_as(false))
-            .filter(|leaf| !lists.excludes(&leaf.name.0, &leaf.name.1))
+            .filter(|leaf| !lists.excludes(&leaf.name))
             .collect()
     }
 
@@ -160,7 +160,7 @@ impl<'a> PublicationSwitch<'a> {
                     leaf.label()
                 )));
             }
-            let by_schema = configured.schemas.get(&leaf.name.0);
+            let by_schema = configured.schemas.get(&leaf.name.schema);
             let members = configured.members_of(leaf).chain(by_schema);
             let later = members.filter(|member| member.xid != configured.xid);
             added_by.extend(later.map(|member| member.xid.to_string()));

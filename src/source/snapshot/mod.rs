@@ -754,8 +754,7 @@ fn relation(table: &Table, mut columns: Vec<Column>) -> Relation {
     }
     Relation {
         oid: table.oid,
-        schema: table.name.0.clone(),
-        table: table.name.1.clone(),
+        name: table.name.clone(),
         replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
         columns,
     }
@@ -872,12 +871,11 @@ pub(super) async fn tables_to_read(
     let (_, mut tables) = catalog.own_tables(&connector.tables).await?;
     if let Some(options) = &connector.change_events {
         let position = |patterns: &[Pattern], table: &Table| {
-            let (schema, name) = table.configured_name(&connector.tables);
-            let label = format!("{schema}.{name}");
+            let label = table.configured_name(&connector.tables).to_string();
             patterns.iter().position(|pattern| pattern.matches(&label))
         };
         let wanted = &options.snapshot_tables;
-        tables.retain(|table| !connector.reads_only_signals(&table.name.0, &table.name.1));
+        tables.retain(|table| !connector.reads_only_signals(&table.name));
         tables.retain(|table| wanted.is_empty() || position(wanted, table).is_some());
         // Consumers may rely on Debezium's order, for example to see parents before their children.
         tables.sort_by_cached_key(|table| position(&connector.tables.tables.include, table));
@@ -886,7 +884,7 @@ pub(super) async fn tables_to_read(
         table.partitioned && !publication.via_root && select_override(connector, table).is_none()
     };
     let leaves = |table: &Table| -> Vec<u32> {
-        let is_taken = |leaf: &&Table| connector.tables.takes_leaf(&leaf.name.0, &leaf.name.1);
+        let is_taken = |leaf: &&Table| connector.tables.takes_leaf(&leaf.name);
         table.leaves().filter(is_taken).map(|it| it.oid).collect()
     };
     let oids: Vec<u32> = tables
@@ -951,17 +949,15 @@ pub(super) fn select_override<'c>(
     connector: &'c SourceConnector,
     table: &Table,
 ) -> Option<&'c String> {
-    let (schema, name) = connector.tables.known_as(&table.name.0, &table.name.1);
-    let overrides = &connector.snapshot.select_overrides;
-    overrides.get(&format!("{schema}.{name}"))
+    let label = connector.tables.known_as(&table.name).to_string();
+    connector.snapshot.select_overrides.get(&label)
 }
 
 /// Whether the statement that overrides its parent's snapshot returns this table's rows too.
 pub(super) fn is_read_with_parent(connector: &SourceConnector, table: &Table) -> bool {
-    let (schema, name) = table.configured_name(&connector.tables);
+    let label = table.configured_name(&connector.tables).to_string();
     let overrides = &connector.snapshot.select_overrides;
-    select_override(connector, table).is_none()
-        && overrides.contains_key(&format!("{schema}.{name}"))
+    select_override(connector, table).is_none() && overrides.contains_key(&label)
 }
 
 /// The statement that reads the columns of the stream.

@@ -7,9 +7,10 @@ use std::collections::{HashMap, VecDeque};
 
 use super::order::SnapshotOrder;
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::postgres::{Session, identifier};
-use crate::source::catalog::{Table, TableName};
+use crate::source::catalog::Table;
 use crate::source::{RouteTable, RowColumns, TableRouting};
 
 /// Postgres parses a `UNION` recursively, so its stack limits the number of parts.
@@ -106,7 +107,7 @@ fn order_columns(
     table: &Table,
     sql: &str,
 ) -> Option<RowColumns> {
-    let TableRouting::Routed(router) = route_table(connector, &table.name.0, &table.name.1) else {
+    let TableRouting::Routed(router) = route_table(connector, &table.name) else {
         return None;
     };
     if !is_sortable(sql) {

@@ -325,7 +325,7 @@ impl Source {
             return format!("{} after {}", self.attempt, self.position.received);
         };
         let table = self.relations.only().map_or(String::new(), |relation| {
-            format!(" (table {}.{})", relation.schema, relation.table)
+            format!(" (table {})", relation.name)
         });
         format!(
             "{}: transaction {xid}, committed at {commit}{table}, cannot be read to its end",
@@ -403,7 +403,7 @@ impl Source {
     /// table may be a partition of one.
     fn handle_relation(&mut self, relation: Relation) -> Result<Handled, Failure> {
         let ancestors = self.take_ancestors(relation.oid);
-        let name = format!("{}.{}", relation.schema, relation.table);
+        let name = relation.name.to_string();
         // A replay begins with the tables whose rows were not buffered.
         let rows_were_discarded = self.replay.is_some() && !self.in_transaction();
         let oid = relation.oid;

@@ -128,11 +128,10 @@ impl StreamFacts {
             warn!(
                 LogCode::ReplicaAwaited,
                 xid = xid.as_u32(),
-                "a transaction that alters {}.{} is not visible in the catalog yet, because its commit \
+                "a transaction that alters {} is not visible in the catalog yet, because its commit \
                  waits for a synchronous standby; its changes are described from the WAL: columns are \
                  nullable and have no defaults, and new types are text",
-                relation.schema,
-                relation.table
+                relation.name
             );
         }
     }

@@ -169,11 +169,13 @@ impl Scope {
 /// Of several possible roots those after which the partition is named, if there is one: others may
 /// have an outbox with the same columns.
 fn namesakes(relation: &Relation, mut roots: Vec<Table>) -> Vec<Table> {
-    let is_named_after =
-        |root: &Table| relation.schema == root.name.0 && relation.table.starts_with(&root.name.1);
+    let is_named_after = |root: &Table| {
+        relation.name.schema == root.name.schema
+            && relation.name.table.starts_with(&root.name.table)
+    };
     let named_after = roots.iter().filter(|root| is_named_after(root));
-    if let Some(longest) = named_after.map(|root| root.name.1.len()).max() {
-        roots.retain(|root| is_named_after(root) && root.name.1.len() == longest);
+    if let Some(longest) = named_after.map(|root| root.name.table.len()).max() {
+        roots.retain(|root| is_named_after(root) && root.name.table.len() == longest);
     }
     roots
 }
@@ -181,19 +183,18 @@ fn namesakes(relation: &Relation, mut roots: Vec<Table>) -> Vec<Table> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::TableName;
 
     #[test]
     fn a_partition_belongs_to_the_root_it_is_named_after() {
         let roots = |relation: &str, names: &[&str]| {
             let split = |name: &str| {
                 let (schema, table) = name.split_once('.').unwrap();
-                (schema.to_owned(), table.to_owned())
+                TableName::new(schema, table)
             };
-            let (schema, table) = split(relation);
             let relation = Relation {
                 oid: 1,
-                schema,
-                table,
+                name: split(relation),
                 replica_identity: b'd',
                 columns: Vec::new(),
             };

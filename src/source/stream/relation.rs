@@ -6,9 +6,10 @@ use super::partitions::Ancestors;
 use crate::common::error::Failure;
 use crate::common::lasting_losses::LastingLoss;
 use crate::common::record::FastMap;
+use crate::common::table::TableName;
 use crate::config::{SourceConnector, TableFilter};
 use crate::offset::{Own, Ownership};
-use crate::source::catalog::{Table, TableName};
+use crate::source::catalog::Table;
 use crate::source::row::Relation;
 use crate::source::{RouteTable, is_change_table};
 
@@ -76,18 +77,18 @@ impl Relations {
     ) -> Described {
         let oid = relation.oid;
         // Its columns can resemble a dropped partition's, and the offset of 0.6.0 can list it as selected.
-        if TableFilter::is_repack_table(&relation.schema, &relation.table) {
+        if TableFilter::is_repack_table(&relation.name) {
             return Described::Foreign;
         }
-        let named = self.filter.names(&relation.schema, &relation.table);
-        let is_excluded = self.filter.excludes(&relation.schema, &relation.table);
+        let named = self.filter.names(&relation.name);
+        let is_excluded = self.filter.excludes(&relation.name);
         let is_allowed = |own: &Own| match own {
             Own::PartitionOf(_) if is_excluded => false,
             _ => named || !self.borrows_change_topic(&relation, own),
         };
         let own = match self.ownership.find(oid).filter(is_allowed) {
             Some(own) => Some(own),
-            None if named => Some(Own::Table(relation.schema.clone(), relation.table.clone())),
+            None if named => Some(Own::Table(relation.name.clone())),
             None if !self.filter.partitions => None,
             None => {
                 let Some(Ancestors { lineage, guessed }) = ancestors else {
@@ -109,7 +110,7 @@ impl Relations {
             return Described::Foreign;
         };
         if let Some(name) = self.configured_name(&own).filter(|_| !named) {
-            (relation.schema, relation.table) = name;
+            relation.name = name;
         }
         self.ownership.learn(oid, own);
         Described::Ours(Arc::new(relation))
@@ -125,8 +126,7 @@ impl Relations {
     /// well be a staging table.
     fn doubtful_root<'t>(&self, relation: &Relation, guessed: &'t [Table]) -> Option<&'t Table> {
         let (connector, routing) = self.routing.as_ref()?;
-        let name = (relation.schema.clone(), relation.table.clone());
-        if !is_change_table(connector, *routing, &name) {
+        if !is_change_table(connector, *routing, &relation.name) {
             return None;
         }
         let mut roots = guessed.iter().filter(|table| table.partitioned);
@@ -137,7 +137,7 @@ impl Relations {
     /// `publish_via_partition_root` chooses that; Postgres has no such option for `INHERITS`.
     fn configured_name(&self, own: &Own) -> Option<TableName> {
         match own {
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::Table(name) => Some(name.clone()),
             Own::PartitionOf(parent) => self.ownership.unpartitioned_name(*parent),
         }
     }
@@ -148,8 +148,7 @@ impl Relations {
             return false;
         };
         self.configured_name(own).is_some_and(|name| {
-            (name.0 != relation.schema || name.1 != relation.table)
-                && is_change_table(connector, *routing, &name)
+            name != relation.name && is_change_table(connector, *routing, &name)
         })
     }
 
@@ -160,12 +159,10 @@ impl Relations {
         relation: &Relation,
         ancestors: Option<&Ancestors>,
     ) -> Option<bool> {
-        if TableFilter::is_repack_table(&relation.schema, &relation.table) {
+        if TableFilter::is_repack_table(&relation.name) {
             return Some(false);
         }
-        if self.ownership.find(relation.oid).is_some()
-            || self.filter.names(&relation.schema, &relation.table)
-        {
+        if self.ownership.find(relation.oid).is_some() || self.filter.names(&relation.name) {
             return Some(true);
         }
         if !self.filter.partitions {
@@ -176,9 +173,8 @@ impl Relations {
     }
 
     fn is_outbox(&self, ancestor: &Table) -> bool {
-        let (schema, table) = &ancestor.name;
-        self.filter.names(schema, table)
-            || matches!(self.ownership.find(ancestor.oid), Some(Own::Table(..)))
+        self.filter.names(&ancestor.name)
+            || matches!(self.ownership.find(ancestor.oid), Some(Own::Table(_)))
     }
 
     /// See [`Ownership::label`]. `None` for a dropped table, whose name another table may have taken.
@@ -217,12 +213,12 @@ impl Relations {
             .iter()
             .filter(|it| !is_known || it.oid != relation.oid);
         let root = candidates.find(|ancestor| self.is_outbox(ancestor))?;
-        let table = Own::Table(root.name.0.clone(), root.name.1.clone());
+        let table = Own::Table(root.name.clone());
         if root.oid == relation.oid {
             return Some(table);
         }
         if !root.partitioned {
-            if !self.filter.takes_child(&relation.schema, &relation.table) {
+            if !self.filter.takes_child(&relation.name) {
                 return None;
             }
             self.ownership.learn(root.oid, table);
@@ -245,15 +241,15 @@ impl Relations {
 
 fn log_attribution(relation: &Relation) {
     tracing::info!(
-        schema = relation.schema,
-        table = relation.table,
+        schema = relation.name.schema,
+        table = relation.name.table,
         "outbox rows of a dropped or detached table are attributed to the parent table with the same columns"
     );
 }
 
 fn doubt(relation: &Relation, root: &Table) -> LastingLoss {
     LastingLoss::UnknownTable {
-        table: format!("{}.{}", relation.schema, relation.table),
+        table: relation.name.to_string(),
         root: root.label(),
     }
 }
@@ -270,7 +266,7 @@ mod tests {
     fn ancestor(oid: u32, table: &str) -> Table {
         Table {
             oid,
-            name: ("public".to_owned(), table.to_owned()),
+            name: TableName::new("public", table),
             partitioned: true,
             ..Table::default()
         }
@@ -299,8 +295,7 @@ mod tests {
     fn relation(oid: u32, table: &str) -> Relation {
         Relation {
             oid,
-            schema: "public".to_owned(),
-            table: table.to_owned(),
+            name: TableName::new("public", table),
             replica_identity: b'd',
             columns: Vec::new(),
         }
@@ -317,11 +312,11 @@ mod tests {
             ("public", "log_16384", true),
         ] {
             let mut relations = relations(".*");
-            let own = Own::Table(schema.to_owned(), table.to_owned());
+            let own = Own::Table(TableName::new(schema, table));
             relations.ownership.learn(1, own);
             let mut relation = relation(1, table);
-            schema.clone_into(&mut relation.schema);
-            assert_eq!(relations.filter.names(schema, table), is_selected);
+            schema.clone_into(&mut relation.name.schema);
+            assert_eq!(relations.filter.names(&relation.name), is_selected);
             assert_eq!(relations.may_be_ours(&relation, None), Some(is_selected));
             let described = relations.describe(relation, None);
             assert_eq!(matches!(described, Described::Ours(_)), is_selected);
@@ -389,7 +384,7 @@ mod tests {
             let Described::Ours(now) = relations.describe(relation(1, "outbox_v2"), None) else {
                 panic!("rows of a renamed table would be lost")
             };
-            assert_eq!(now.table, "outbox");
+            assert_eq!(now.name.table, "outbox");
         }
     }
 

@@ -65,8 +65,8 @@ impl KnownPartitions {
             return Self::default();
         }
         let mut names = HashMap::new();
-        for ((schema, table), holder) in known.published.holders() {
-            names.insert(format!("{schema}.{table}"), holder.oid());
+        for (name, holder) in known.published.holders() {
+            names.insert(name.to_string(), holder.oid());
         }
         let labels = known.published.labels().into_iter();
         names.extend(labels.map(|(oid, label)| (label, oid)));
@@ -149,6 +149,7 @@ impl KnownTables {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::TableName;
     use crate::source::catalog::tests::publication;
 
     #[test]
@@ -182,7 +183,7 @@ mod tests {
     fn the_publication_or_an_exact_name_asks_for_a_detached_partition() {
         let table = Table {
             oid: 12,
-            name: ("s".to_owned(), "leaf".to_owned()),
+            name: TableName::new("s", "leaf"),
             ..Table::default()
         };
         for (include, member, expected) in [

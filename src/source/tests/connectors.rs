@@ -1,5 +1,6 @@
 //! A connector with defaults.
 
+use crate::common::table::TableName;
 use crate::config::{Database, SourceConnector, TransformKind, WorkerPairs, source_from_pairs};
 use crate::source::{TableRouter, TableRouting};
 
@@ -20,11 +21,7 @@ pub(super) fn connector(database: Database, include: &str) -> SourceConnector {
 }
 
 /// The routing of a [`connector`], whose only transform is a router.
-pub(super) fn route_table<'c>(
-    connector: &'c SourceConnector,
-    _: &str,
-    _: &str,
-) -> TableRouting<'c> {
+pub(super) fn route_table<'c>(connector: &'c SourceConnector, _: &TableName) -> TableRouting<'c> {
     let transform = &connector.routing.transforms[0];
     let TransformKind::EventRouter(options) = &transform.kind else {
         panic!("the first transform is not a router");

@@ -15,7 +15,7 @@ pub(super) async fn read(snapshot: &mut SnapshotReader) -> Vec<String> {
                 Event::Relation(relation) => {
                     let names: Vec<&str> =
                         relation.columns.iter().map(|c| c.name.as_str()).collect();
-                    all.push(format!("{}({})", relation.table, names.join(",")));
+                    all.push(format!("{}({})", relation.name.table, names.join(",")));
                 }
                 Event::Change(change) => {
                     let Operation::Read { new } = change.operation else {
@@ -26,7 +26,7 @@ pub(super) async fn read(snapshot: &mut SnapshotReader) -> Vec<String> {
                         panic!("no first cell")
                     };
                     let first = std::str::from_utf8(first).unwrap();
-                    all.push(format!("{}:{first}", change.relation.table));
+                    all.push(format!("{}:{first}", change.relation.name.table));
                 }
                 other => panic!("unexpected {other:?}"),
             }

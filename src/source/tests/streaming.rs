@@ -38,10 +38,10 @@ fn values(row: Tuple<'_>) -> Vec<Option<String>> {
 
 fn seen(event: Event<'_>) -> Seen {
     match event {
-        Event::Relation(relation) => Seen::Relation(relation.table.clone()),
+        Event::Relation(relation) => Seen::Relation(relation.name.table.clone()),
         Event::Change(change) => {
             assert!(change.commit.is_some());
-            let table = change.relation.table.clone();
+            let table = change.relation.name.table.clone();
             match change.operation {
                 Operation::Insert { new } | Operation::Read { new } => {
                     Seen::Insert(table, values(new))

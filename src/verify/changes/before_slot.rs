@@ -30,12 +30,11 @@ async fn has_had_records(session: &Session, connector: &SourceConnector) -> Resu
     let listing = captured_tables(session, connector, route_table, record_shape);
     let mut topics = Vec::new();
     for table in Box::pin(listing).await?.tables {
-        let (schema, name) = &table.name;
         if table.is_outbox {
             return Ok(true);
         }
         if table.has_change_events {
-            let Some(topic) = fixed_change_topic(connector, schema, name) else {
+            let Some(topic) = fixed_change_topic(connector, &table.name) else {
                 return Ok(true);
             };
             topics.push(topic);

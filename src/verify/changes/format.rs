@@ -114,7 +114,7 @@ impl Format {
             .map(|name| serde_json::Value::from(name.as_str()).to_string())
             .collect();
         let connector = encoder.builder.connector();
-        let topic = raw_topic(connector, &plan.relation.schema, &plan.relation.table);
+        let topic = raw_topic(connector, &plan.relation.name);
         let origin: &[_] = if format.layout.names_connector {
             &format.origin
         } else {

@@ -96,7 +96,7 @@ impl KeyShape {
         let parts = key_parts(converter, &decoded).unwrap_or_default();
         let has_only_columns =
             parts.len() == plan.key.len() && parts.iter().all(|it| it.text == SAMPLE);
-        let topic = raw_topic(connector, &plan.relation.schema, &plan.relation.table);
+        let topic = raw_topic(connector, &plan.relation.name);
         let mut owners = [format!("\"{topic}\""), format!("={topic}")].into_iter();
         Ok(Self {
             encoding,

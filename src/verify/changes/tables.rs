@@ -19,6 +19,7 @@ use super::units::{Merged, Unit};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::common::table::TableName;
 use crate::common::xid::Xid;
 use crate::config::{Converter, SourceConnector};
 use crate::postgres::Session;
@@ -168,7 +169,7 @@ impl<'c> Inspection<'c> {
     }
 
     pub(super) fn fixed_topic(&self, table: &CapturedTable) -> Option<String> {
-        fixed_change_topic(self.connector, &table.name.0, &table.name.1)
+        fixed_change_topic(self.connector, &table.name)
     }
 
     fn has_loss(&self, table: &CapturedTable) -> bool {
@@ -309,16 +310,14 @@ impl<'c> Inspection<'c> {
     async fn format_under_name(
         &self,
         plan: &mut Plan,
-        (schema, table): &(String, String),
+        name: &TableName,
     ) -> Result<Result<Format, String>, Failure> {
         let layout = match ValueLayout::of(self.connector, &plan.relation) {
             Ok(layout) => layout,
             Err(cause) => return Ok(Err(cause)),
         };
         let own = Arc::clone(&plan.relation);
-        let renamed = Arc::make_mut(&mut plan.relation);
-        renamed.schema.clone_from(schema);
-        renamed.table.clone_from(table);
+        Arc::make_mut(&mut plan.relation).name.clone_from(name);
         let encoder = Encoder::new(self.connector, plan);
         plan.relation = own;
         let mut encoder = encoder?;

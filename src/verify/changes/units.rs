@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::common::text::and_more;
 use crate::config::{Autocreate, SnapshotRequest, SourceConnector};
 use crate::records::{fixed_change_topic, route_table};
@@ -145,7 +146,7 @@ impl<'c> ConnectorTables<'c> {
                 units.retain(|it| matcher.selects(&Self::names_of(it, &roots_by_leaf)));
                 roots.retain(|it| matcher.selects(&[it.label.as_str()]));
                 let leaves = roots.iter().flat_map(|it| it.leaves.values());
-                let leaves = BTreeSet::from_iter(leaves.map(label));
+                let leaves = BTreeSet::from_iter(leaves.map(TableName::to_string));
                 unpublished.retain(|it| leaves.contains(it) || matcher.selects(&[it.as_str()]));
             }
             Selection::Named(labels) => {
@@ -201,7 +202,7 @@ impl<'c> ConnectorTables<'c> {
     fn units(&self) -> Vec<Unit<'c>> {
         let mut tables = Vec::from_iter(&self.captured.tables);
         tables.retain(|it| {
-            let routing = route_table(self.connector, &it.name.0, &it.name.1);
+            let routing = route_table(self.connector, &it.name);
             !matches!(routing, TableRouting::Filtered)
         });
         let positions = tables.iter().enumerate();
@@ -240,7 +241,7 @@ impl<'c> ConnectorTables<'c> {
     ) -> Option<Unit<'c>> {
         let (&first, siblings) = leaves.split_first()?;
         let topic = self.topic(&first.name)?;
-        let has_topic = |name: &(String, String)| self.topic(name).as_ref() == Some(&topic);
+        let has_topic = |name: &TableName| self.topic(name).as_ref() == Some(&topic);
         if root.key.is_none() || leaves.iter().any(|it| it.is_outbox || !has_topic(&it.name)) {
             return None;
         }
@@ -266,7 +267,7 @@ impl<'c> ConnectorTables<'c> {
             let is_pruned = options.is_some_and(|it| it.is_pruned(&root.label));
             let former = former.get(&root.oid).into_iter().flatten();
             let former = former.filter(|_| !is_pruned);
-            let topics = former.filter_map(|it| Some((self.topic(&it.name)?, label(&it.name))));
+            let topics = former.filter_map(|it| Some((self.topic(&it.name)?, it.name.to_string())));
             let is_merged = labels.contains(root.label.as_str());
             LeftBehind {
                 root: root.oid,
@@ -288,13 +289,9 @@ impl<'c> ConnectorTables<'c> {
             .former_partitions_by_root(&self.captured.partitioned)
     }
 
-    fn topic(&self, (schema, table): &(String, String)) -> Option<String> {
-        fixed_change_topic(self.connector, schema, table)
+    fn topic(&self, name: &TableName) -> Option<String> {
+        fixed_change_topic(self.connector, name)
     }
-}
-
-fn label((schema, table): &(String, String)) -> String {
-    format!("{schema}.{table}")
 }
 
 #[cfg(test)]

@@ -55,6 +55,7 @@ use tokio_util::sync::DropGuard;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
@@ -138,8 +139,7 @@ async fn routed_tables(
     connector: &SourceConnector,
     row_filters: RowFilters,
 ) -> Result<Vec<ComparedTable>, Failure> {
-    let router =
-        |schema: &str, table: &str| Some(router_of(connector, schema, table).ok()?.options);
+    let router = |table: &TableName| Some(router_of(connector, table).ok()?.options);
     ComparedTable::read_all(catalog, connector, router, row_filters).await
 }
 

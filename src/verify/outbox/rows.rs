@@ -425,7 +425,7 @@ impl RecordRouter {
 
     fn letter_key(&mut self, item: &Item<'_>, relation: &Relation) -> u64 {
         let subject = self.builder.subject(item);
-        let table = format!("{}.{}", relation.schema, relation.table);
+        let table = relation.name.to_string();
         letter_key(
             &subject.event_id.unwrap_or_default(),
             Some(&table),

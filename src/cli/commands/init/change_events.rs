@@ -132,7 +132,7 @@ pub(super) async fn init_change_events(
     pairs.extend(selection.column_rules());
     let mut notes: Vec<Diagnostic> = selection.hidden_note().into_iter().collect();
     let mut probed = None;
-    let first_schema = members.first().map(|table| &table.name.0);
+    let first_schema = members.first().map(|table| &table.name.schema);
     let first_schema = first_schema.or(schemas.names().next());
     if let Some(schema) = first_schema {
         let added = compaction::add(request, &name, schema, &mut pairs, &login, &mut probed);

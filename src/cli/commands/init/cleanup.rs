@@ -16,10 +16,10 @@ use crate::cli::commands::sql::{CLEANUP, RECIPE_CLEANUP};
 use crate::common::diagnostic::{Layout, Step};
 use crate::common::error::Failure;
 use crate::common::shell::quoted;
+use crate::common::table::TableName;
 use crate::common::text::counted;
 use crate::config::Database;
-use crate::postgres::{LockWait, Session, identifier, literal, qualified};
-use crate::source::catalog::TableName;
+use crate::postgres::{LockWait, Session, identifier, literal};
 use crate::source::{CLEANUP_AGE_DAYS, Catalog, CleanupParts};
 
 const HOURLY: &str = "0 * * * *";
@@ -94,7 +94,7 @@ impl Facts {
     async fn read(session: &Session, table: Option<TableName>) -> Result<Self, Failure> {
         const ATTEMPT: &str = "look for cleanup routines";
         let (schema, name) = match table {
-            Some((schema, name)) => (literal(&schema), literal(&name)),
+            Some(name) => (literal(&name.schema), literal(&name.table)),
             None => (
                 "coalesce(current_schema(), 'public')".to_owned(),
                 literal("outbox"),
@@ -325,7 +325,7 @@ impl Cleanup {
 
     /// Reads the facts again after the installation, which gives a new table its owner.
     pub(super) async fn refresh(&mut self, session: &Session) -> Result<(), Failure> {
-        let table = (self.facts.schema.clone(), self.facts.table.clone());
+        let table = TableName::new(&self.facts.schema, &self.facts.table);
         self.facts = Facts::read(session, Some(table)).await?;
         Ok(())
     }
@@ -357,7 +357,7 @@ impl Cleanup {
         let Some(sql) = self.statements() else {
             return Ok(());
         };
-        let table = qualified(&self.facts.schema, &self.facts.table);
+        let table = TableName::new(&self.facts.schema, &self.facts.table).quoted();
         LockWait::within_query_timeout(session)
             .run(session, "install the cleanup routines", &sql, &[table])
             .await?;

@@ -8,6 +8,7 @@ use super::server::Login;
 use super::{InitRequest, Probe, probe_kafka};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::{SourceConnector, Worker};
 use crate::kafka::{Creation, Inspector, TopicSpec};
 use crate::producer::creation_group;
@@ -55,7 +56,7 @@ pub(super) async fn add(
 /// The topic's name has the prefix that an ACL would have. Kafka does not validate the settings of an existing topic.
 async fn validate(worker: &Worker, source: &SourceConnector, schema: &str) -> Result<(), Failure> {
     const ATTEMPT: &str = "validate a compacted topic";
-    let topic = raw_topic(source, schema, "walpost_validate_only");
+    let topic = raw_topic(source, &TableName::new(schema, "walpost_validate_only"));
     let Some(group) = creation_group(source.delivery.topic_creation.as_ref(), &topic)? else {
         return Err(Failure::config(
             "the worker sets topic.creation.enable=false",

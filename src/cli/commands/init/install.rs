@@ -13,8 +13,9 @@ use crate::cli::commands::sql::{INBOX, OUTBOX, PUBLICATION as PUBLICATION_SQL, R
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::Failure;
 use crate::common::shell::{join, program};
+use crate::common::table::TableName;
 use crate::config::Database;
-use crate::postgres::{LockWait, Session, identifier, literal, lock_against_migrations, qualified};
+use crate::postgres::{LockWait, Session, identifier, literal, lock_against_migrations};
 use crate::source::catalog::Table;
 use crate::source::{OutboxTable, TABLES_PER_TRANSACTION, create_in_batches};
 
@@ -90,7 +91,7 @@ impl Plan {
         let for_role = rights.can_create_role || rights.is_reused || polled.is_some();
         let publication =
             !stream.published && (table.is_none() || (for_role && rights.can_publish));
-        let schema = table.map_or(&rights.schema, |table| &table.schema);
+        let schema = table.map_or(&rights.schema, |table| &table.name.schema);
         Self {
             table: table.is_none(),
             publication: publication.then(|| stream.publication.clone()),
@@ -106,7 +107,10 @@ impl Plan {
             after_creation: None,
             marking,
             schemas: vec![identifier(schema)],
-            tables: vec![table.map_or_else(|| qualified(schema, "outbox"), OutboxTable::qualified)],
+            tables: vec![table.map_or_else(
+                || TableName::new(schema, "outbox").quoted(),
+                OutboxTable::qualified,
+            )],
         }
     }
 
@@ -118,7 +122,10 @@ impl Plan {
         stream: &Stream,
         rights: &Rights,
     ) -> Self {
-        let names = tables.iter().map(|it| &it.name.0).chain(schemas.names());
+        let names = tables
+            .iter()
+            .map(|it| &it.name.schema)
+            .chain(schemas.names());
         let mut schemas: Vec<String> = names.map(|name| identifier(name)).collect();
         schemas.sort();
         schemas.dedup();

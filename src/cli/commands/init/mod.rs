@@ -114,10 +114,7 @@ async fn init_outbox(
     if let Some(role) = &request.owner {
         owner::check(&session, role, outbox.table.as_ref()).await?;
     }
-    let table_name = outbox
-        .table
-        .as_ref()
-        .map(|table| (table.schema.clone(), table.name.clone()));
+    let table_name = outbox.table.as_ref().map(|table| table.name.clone());
     let mut cleanup = match request.cleanup {
         Some(retention) => {
             let (table, is_polled) = (table_name.clone(), outbox.polled.is_some());

@@ -166,8 +166,8 @@ impl Writers {
              THEN format('GRANT SELECT, INSERT, UPDATE, DELETE ON %I.%I TO %I', nspname, relname, app) END], NULL)) \
              FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, pg_database, pg_get_userbyid(datdba) app \
              WHERE datname = current_database() AND nspname = {} AND relname = {}",
-            literal(&table.schema),
-            literal(&table.name)
+            literal(&table.name.schema),
+            literal(&table.name.table)
         );
         let mut found: Vec<Self> = Catalog::new(session)
             .json("read the outbox's owner", &sql)

@@ -138,7 +138,7 @@ async fn can_read(
     };
     let condition = format!(
         "has_schema_privilege(r.oid, {}, 'USAGE') AND has_table_privilege(r.oid, {}, 'SELECT')",
-        literal(&table.schema),
+        literal(&table.name.schema),
         literal(&table.qualified())
     );
     role_is(session, role, &condition).await

@@ -42,7 +42,7 @@ impl Schemas {
     }
 
     pub(super) fn contain(&self, table: &Table) -> bool {
-        self.selected.contains(&table.name.0)
+        self.selected.contains(&table.name.schema)
     }
 
     /// Their publishable tables besides the `named` ones. A selected root stands for its partitions.
@@ -57,7 +57,7 @@ impl Schemas {
         tables.retain(|table| {
             self.contain(table)
                 && !table.is_unpublishable
-                && without_lists.names(&table.name.0, &table.name.1)
+                && without_lists.names(&table.name)
                 && named.iter().all(|it| it.oid != table.oid)
         });
         let selected: BTreeSet<u32> = tables.iter().chain(named).map(|it| it.oid).collect();
@@ -73,7 +73,7 @@ impl Schemas {
         for name in self.names() {
             let mut exceptions = String::new();
             for table in left_out.iter().flat_map(Table::with_partitions) {
-                if table.name.0 == *name {
+                if table.name.schema == *name {
                     exceptions += &format!("(?!(?-i:{})$)", escaped(&table.label()));
                 }
             }
@@ -212,6 +212,7 @@ pub(super) fn escaped(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::TableName;
     use crate::config::Pattern;
 
     #[test]
@@ -239,7 +240,7 @@ mod tests {
             existing: Vec::new(),
         };
         let named = ["a", "c"].map(|schema| Table {
-            name: (schema.to_owned(), "t".to_owned()),
+            name: TableName::new(schema, "t"),
             ..Table::default()
         });
         assert_eq!(

@@ -238,7 +238,7 @@ impl Selection {
     fn hidden_columns(&self) -> impl Iterator<Item = (&Table, &Column)> {
         self.columns().filter(|(table, column)| {
             self.is_named(&self.excluded, table, column)
-                || (suggests_credential(&table.name.1, column)
+                || (suggests_credential(&table.name.table, column)
                     && !self.is_named(&self.published, table, column))
         })
     }
@@ -292,7 +292,7 @@ impl Selection {
 /// How an option can name the table.
 fn names(table: &Table) -> Vec<String> {
     let mut names = vec![table.label()];
-    names.extend(table.is_visible.then(|| table.name.1.clone()));
+    names.extend(table.is_visible.then(|| table.name.table.clone()));
     names
 }
 
@@ -303,7 +303,7 @@ fn path(table: &Table, column: &Column) -> String {
 fn exact_list<'t>(columns: impl Iterator<Item = (&'t Table, &'t Column)>) -> String {
     let entries: Vec<String> = columns
         .map(|(table, column)| {
-            [&table.name.0, &table.name.1, &column.name]
+            [&table.name.schema, &table.name.table, &column.name]
                 .map(|name| escaped(name))
                 .join(".")
         })

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::common::table::TableName;
 use crate::postgres::row::Column;
 use crate::records::record_shape;
 use crate::source::row::{ColumnFacts, PgType, PgTypeKind};
@@ -46,8 +47,7 @@ fn shape(settings: &str) -> RecordShape {
     let connector = SourceConnector::for_test(&pairs);
     let mut relation = Relation {
         oid: 1,
-        schema: "public".to_owned(),
-        table: "item".to_owned(),
+        name: TableName::new("public", "item"),
         replica_identity: b'd',
         columns: Vec::new(),
     };

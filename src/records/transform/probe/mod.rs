@@ -34,7 +34,7 @@ pub(in crate::records) fn hidden_columns(
     relation: &Relation,
     facts: &TableFacts,
 ) -> Vec<Hiding> {
-    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
     let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
     let hiding = trace.hiding(&columns);
@@ -54,7 +54,7 @@ pub(in crate::records) fn key_columns(
     relation: &Relation,
     facts: &TableFacts,
 ) -> Vec<usize> {
-    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
     let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
     let mut in_key = HashSet::new();
@@ -76,7 +76,7 @@ pub(in crate::records) fn missed_columns(
     if connector.hidden_fields().next().is_none() {
         return Vec::new();
     }
-    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
     let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
     let hiding = hidden_columns(connector, relation, facts);
@@ -100,7 +100,7 @@ pub(crate) fn found_fields(
     relation: &Relation,
     facts: &TableFacts,
 ) -> Vec<(String, String)> {
-    let topic = raw_topic(connector, &relation.schema, &relation.table);
+    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
     Trace::of(connector, probe_record(connector, &topic, &columns)).found_fields
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{found_fields, hidden_columns};
+use crate::common::table::TableName;
 use crate::postgres::row::Column;
 use crate::records::transform::tests::connector;
 use crate::source::Hiding;
@@ -30,8 +31,7 @@ fn people() -> (Relation, TableFacts) {
     });
     let relation = Relation {
         oid: 1,
-        schema: "public".to_owned(),
-        table: "people".to_owned(),
+        name: TableName::new("public", "people"),
         replica_identity: b'd',
         columns: columns.into(),
     };

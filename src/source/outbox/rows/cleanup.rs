@@ -3,7 +3,8 @@
 use super::ComparedTable;
 use super::query::column_or_null;
 use crate::common::error::Failure;
-use crate::postgres::{Session, literal, qualified, sample_row};
+use crate::common::table::TableName;
+use crate::postgres::{Session, literal, sample_row};
 
 /// Whether the cutoff in a schema's `walpost_cleanup` is that of its table with this name. The row names no
 /// table, because every release of `sql/cleanup.sql` cleans only this one.
@@ -37,7 +38,7 @@ impl CleanupSigns {
         let days = |time: &str| {
             format!("(date_part('epoch', now()) - date_part('epoch', {time})) / 86400")
         };
-        let cutoffs = qualified(&table.state.name.0, "walpost_cleanup");
+        let cutoffs = TableName::new(&table.state.name.schema, "walpost_cleanup").quoted();
         let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
         let sql = format!(
             "SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs \
@@ -57,7 +58,7 @@ impl CleanupSigns {
             oldest_days: value("oldest_days"),
             deleted: value("deleted").unwrap_or_default(),
             inserted: value("inserted").unwrap_or_default(),
-            is_installed: row.get("cutoffs").is_some() && has_cutoff(&table.state.name.1),
+            is_installed: row.get("cutoffs").is_some() && has_cutoff(&table.state.name.table),
             last_run: None,
         };
         if signs.is_installed {

@@ -9,13 +9,13 @@ use super::columns::RowColumns;
 use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::TableName;
 use crate::common::xid::{FullXid, Xid};
 use crate::config::{RecoveryOptions, Router, SourceConnector};
 use crate::postgres::{
-    LockWait, Session, epoch_microseconds, identifier, literal, number, qualified, sample_row,
-    sample_rows,
+    LockWait, Session, epoch_microseconds, identifier, literal, number, sample_row, sample_rows,
 };
-use crate::source::catalog::{Catalog, Publication, Table, TableName, changes};
+use crate::source::catalog::{Catalog, Publication, Table, changes};
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
 
@@ -138,7 +138,7 @@ fn members(
         return tables.map(|it| (it.oid, member(it, &root_name))).collect();
     }
     root.leaves()
-        .filter(|leaf| publication.via_root || filter.takes_leaf(&leaf.name.0, &leaf.name.1))
+        .filter(|leaf| publication.via_root || filter.takes_leaf(&leaf.name))
         .map(|leaf| {
             if publication.via_root {
                 (leaf.oid, member(root, &root_name))
@@ -155,7 +155,7 @@ impl ComparedTable {
     pub(crate) async fn read_all<'c>(
         catalog: Catalog<'_>,
         connector: &SourceConnector,
-        router_of: impl Fn(&str, &str) -> Option<&'c Router>,
+        router_of: impl Fn(&TableName) -> Option<&'c Router>,
         row_filters: RowFilters,
     ) -> Result<Vec<Self>, Failure> {
         let publication = catalog.publication_of(connector).await?;
@@ -171,9 +171,8 @@ impl ComparedTable {
         let mut compared = Vec::new();
         for state in roots {
             let members = members(connector, &state, &children, &publication, &row_filters);
-            let (schema, table) = state.configured_name(&connector.tables);
             let mut names = members.values().map(|member| &member.sent_name);
-            let Some(router) = names.find_map(|(schema, table)| router_of(schema, table)) else {
+            let Some(router) = names.find_map(&router_of) else {
                 continue;
             };
             let typed: Vec<_> = state
@@ -186,7 +185,7 @@ impl ComparedTable {
             let published = publication.columns(&state).into_iter();
             compared.push(Self {
                 time_of_older_rows: time.and_then(|column| column.missing_value.clone()),
-                label: format!("{schema}.{table}"),
+                label: state.configured_name(&connector.tables).to_string(),
                 identifying: identifying_columns(connector, router)
                     .filter(|_| columns.has_uuid_ids()),
                 columns,
@@ -441,12 +440,10 @@ impl ComparedTable {
     /// `statement`.
     pub(super) fn relation(&self, tableoid: u32, statement: &Relation) -> Option<Relation> {
         let member = self.members.get(&tableoid)?;
-        let (schema, table) = member.sent_name.clone();
         let count = statement.columns.len().checked_sub(EXTRA_COLUMNS)?;
         Some(Relation {
             oid: member.sent_oid,
-            schema,
-            table,
+            name: member.sent_name.clone(),
             replica_identity: statement.replica_identity,
             columns: statement.columns[..count].to_vec(),
         })
@@ -533,9 +530,9 @@ impl OutboxReader {
         table: &ComparedTable,
     ) -> Result<Option<i64>, Failure> {
         const ATTEMPT: &str = "read the outbox cleanup's cutoff";
-        let name = qualified(&table.state.name.0, "walpost_cleanup");
+        let name = TableName::new(&table.state.name.schema, "walpost_cleanup").quoted();
         let exists = format!("SELECT 1 WHERE to_regclass({}) IS NOT NULL", literal(&name));
-        if !has_cutoff(&table.state.name.1)
+        if !has_cutoff(&table.state.name.table)
             || self.snapshot.query(ATTEMPT, &exists).await?.is_empty()
         {
             return Ok(None);

@@ -195,8 +195,7 @@ impl Source {
     fn outbox_layout(&mut self, relation: &Arc<Relation>) -> Option<Arc<OutboxLayout>> {
         let (connector, routing) = self.relations.routing.as_ref()?;
         self.hold.limit = connector.routing.transaction_buffer?;
-        let TableRouting::Routed(router) = routing(connector, &relation.schema, &relation.table)
-        else {
+        let TableRouting::Routed(router) = routing(connector, &relation.name) else {
             return None;
         };
         let root = self.relations.root(relation.oid);

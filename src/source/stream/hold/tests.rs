@@ -9,6 +9,7 @@ use super::spool::Spool;
 use super::table::OutboxLayout;
 use super::window::{Window, WindowEnd};
 use crate::common::record::FastMap;
+use crate::common::table::TableName;
 use crate::config::{TransformKind, WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Cell, Column, Tuple};
 use crate::source::pgoutput;
@@ -32,8 +33,7 @@ fn relation(oid: u32, replica_identity: u8, columns: &str) -> Relation {
     });
     Relation {
         oid,
-        schema: "public".to_owned(),
-        table: "outbox".to_owned(),
+        name: TableName::new("public", "outbox"),
         replica_identity,
         columns: columns.collect(),
     }

@@ -133,6 +133,7 @@ fn continuity(
 mod tests {
     use super::Continuity::{After, Always, Never};
     use super::*;
+    use crate::common::table::TableName;
     use crate::postgres::row::Column;
 
     /// `table` has each column's name, which is `-` for a dropped one, and the transaction that has altered it.
@@ -145,8 +146,7 @@ mod tests {
         });
         let relation = Relation {
             oid: 1,
-            schema: "public".to_owned(),
-            table: "docs".to_owned(),
+            name: TableName::new("public", "docs"),
             replica_identity: b'd',
             columns: streamed.to_vec(),
         };

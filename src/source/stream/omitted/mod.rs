@@ -226,11 +226,8 @@ impl OmittedValues {
         if !self.warned.insert(relation.oid) {
             return;
         }
-        let warning = Diagnostic::new(format!(
-            "an update of {}.{} omits a large value that cannot be read from the table, so its record \
-             lacks that value, and the topic needs a snapshot",
-            relation.schema, relation.table
-        ))
+        let warning = Diagnostic::new(format!("an update of {} omits a large value that cannot be read from the table, so its record \
+             lacks that value, and the topic needs a snapshot", relation.name))
         .detail(
             "The column or the key has changed since that update, or its commit waits for walpost as a \
              synchronous standby. The connector's status shows the topic until it is corrected.",
@@ -298,16 +295,15 @@ impl Source {
         let Some((connector, routing)) = &self.relations.routing else {
             return;
         };
-        let name = (relation.schema.clone(), relation.table.clone());
         if !self.omitted.is_enabled
             || !connector.reads_omitted_values()
-            || !is_change_table(connector, *routing, &name)
-            || connector.reads_only_signals(&name.0, &name.1)
+            || !is_change_table(connector, *routing, &relation.name)
+            || connector.reads_only_signals(&relation.name)
         {
             return;
         }
         let roots = self.relations.root_names(relation.oid);
-        let names = RuleNames::with_roots(&name, &roots, &connector.tables);
+        let names = RuleNames::with_roots(&relation.name, &roots, &connector.tables);
         let is_needed = relation.columns.iter().map(|column| {
             let rule = names.rule(&connector.routing.columns, &column.name);
             rule.is_shown && !(rule.mask.is_some() && MASKED_TYPES.contains(&column.type_oid))

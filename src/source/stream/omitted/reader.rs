@@ -267,9 +267,9 @@ impl ValueReader {
             None => "another session".to_owned(),
         };
         Ok(Diagnostic::new(format!(
-            "an update of {}.{} omits a large value, and {session} holds or awaits an exclusive lock on that \
+            "an update of {} omits a large value, and {session} holds or awaits an exclusive lock on that \
              table, for example in a migration",
-            relation.schema, relation.table
+            relation.name
         )))
     }
 

@@ -21,7 +21,7 @@ impl Replacing {
         };
         let routing = &connector.routing;
         let mut keeps_key = relation.columns.iter().all(|column| {
-            let path = format!("{}.{}.{}", relation.schema, relation.table, column.name);
+            let path = format!("{}.{}", relation.name, column.name);
             column.key || !options.key_columns.iter().any(|key| key.matches(&path))
         });
         let mut has_delete = true;

@@ -22,6 +22,7 @@ use super::known::entry::{Membership, Unprobed};
 use super::known::facts::ColumnMark;
 use super::known::tally::UpdateTally;
 use super::known::{KnownTables, ListingScope};
+use crate::common::table::TableName;
 use crate::common::xid::Xid;
 use crate::offset::SnapshotMembers;
 use packed::{Migrations, decode_causes, encode_causes};
@@ -41,7 +42,7 @@ struct Encoded {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restrictions: Vec<ReleasedRestriction>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    unprobed: BTreeMap<u32, Option<(String, String)>>,
+    unprobed: BTreeMap<u32, Option<TableName>>,
     /// The highest column number and the data file. Only 0.5.0 and earlier add entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     columns: BTreeMap<u32, (i16, u32)>,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::TableName;
 use crate::source::tables::known::published::{Parent, PublishedTable, PublishedTables};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -60,12 +61,15 @@ impl From<Published> for PublishedTables {
 }
 
 fn to_runs(tables: &[PublishedTable]) -> Vec<Run> {
-    let runs = tables.chunk_by(|a, b| a.parent == b.parent && a.name.0 == b.name.0);
+    let runs = tables.chunk_by(|a, b| a.parent == b.parent && a.name.schema == b.name.schema);
     let runs = runs.map(|run| {
-        let members = run.iter().map(|it| (it.oid, it.name.1.clone())).collect();
+        let members = run
+            .iter()
+            .map(|it| (it.oid, it.name.table.clone()))
+            .collect();
         (
             encode_parent(&run[0].parent),
-            run[0].name.0.clone(),
+            run[0].name.schema.clone(),
             members,
         )
     });
@@ -77,7 +81,7 @@ fn from_runs(runs: Vec<Run>) -> Vec<PublishedTable> {
     for (parent, schema, members) in runs {
         tables.extend(members.into_iter().map(|(oid, table)| PublishedTable {
             parent: decode_parent(&parent),
-            name: (schema.clone(), table),
+            name: TableName::new(&schema, table),
             oid,
         }));
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::source::catalog::TableName;
+use crate::common::table::TableName;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(in crate::source::tables) struct ReleasedNames {

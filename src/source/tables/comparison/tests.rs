@@ -1,6 +1,8 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
+use crate::common::table::TableName;
 use crate::common::xid::Xid;
 use crate::observability::MarkCause;
 use crate::offset::SnapshotMembers;
@@ -29,8 +31,7 @@ fn table(oid: u32) -> CapturedTable {
     let definition = TableDefinition {
         relation: Relation {
             oid,
-            schema: "s".to_owned(),
-            table: "t".to_owned(),
+            name: TableName::new("s", "t"),
             replica_identity: b'd',
             columns: Vec::new(),
         },
@@ -49,7 +50,7 @@ fn table(oid: u32) -> CapturedTable {
     };
     CapturedTable {
         label: "s.t".to_owned(),
-        name: ("s".to_owned(), "t".to_owned()),
+        name: TableName::new("s", "t"),
         selected_as: "s.t".to_owned(),
         is_outbox: false,
         has_change_events: true,
@@ -317,4 +318,21 @@ fn a_new_file_or_mark_awaits_one_comparison_and_a_dismissal_is_remembered() {
     apply(&mut known, &with_file(9), 1);
     assert!(!known.awaits_comparison(7));
     assert!(known.doubts.kept_rows.contains(&7) && known.doubts.kept_values.is_empty());
+}
+
+/// A command and a connector of neighbouring releases must agree on them.
+#[test]
+fn the_versions_of_tables_have_their_released_values() {
+    let mut captured = listing(vec![table(7)]);
+    captured.partitioned.push(PartitionedTable {
+        oid: 6,
+        label: "s.root".to_owned(),
+        leaves: BTreeMap::from([(7, TableName::new("s", "t"))]),
+        key: None,
+    });
+    // FNV-1a of `{"7":["s","t"]}` and of `[["s","t"],[7,0,[0,0]]]`.
+    assert_eq!(
+        captured.checksums(),
+        BTreeMap::from([(6, 0x2439_a22b), (7, 0x08bf_653d)])
+    );
 }

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::facts::short_hash;
 use super::{KnownTables, MAX_LAYOUTS};
 use crate::common::lsn::Lsn;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
-use crate::source::catalog::TableName;
 use crate::source::tables::listing::{CapturedTable, CapturedTables};
 
 /// Records have columns of all types. The fields are what is left of a time without them. This is a stored format.

@@ -74,9 +74,9 @@ impl Redirection {
 
 impl StoredDestination {
     fn new(table: &CapturedTable) -> Self {
-        let (schema, name) = &table.name;
+        let name = &table.name;
         Self {
-            name: short_hash(&format!("{schema}\0{name}")),
+            name: short_hash(&format!("{}\0{}", name.schema, name.table)),
             current: table.definition.shape.destination,
             former: Vec::new(),
         }

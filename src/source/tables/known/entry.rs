@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::facts::{ColumnMark, StoredTable};
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::observability::MarkCause;
-use crate::source::catalog::{Renamed, TableName};
+use crate::source::catalog::Renamed;
 use crate::source::tables::listing::{CapturedTable, Origin};
 
 /// The parts of an entry have different lifetimes. For example, a table that was deselected has no membership, but
@@ -60,8 +61,7 @@ pub(crate) struct Mark {
 /// Returns a hash that changes when a table or partition is added to the publication again, or when `sender`, the
 /// table whose name its records have, is renamed.
 pub(crate) fn fingerprint(origin: &Origin, sender: &CapturedTable) -> u32 {
-    let (schema, table) = &sender.name;
-    hash(origin.entry, &format!("{schema}.{table}"))
+    hash(origin.entry, &sender.name.to_string())
 }
 
 pub(crate) fn hash_of_lists(connector: &SourceConnector) -> u32 {

@@ -82,7 +82,7 @@ pub(crate) fn short_hash(text: &str) -> u16 {
 }
 
 pub(crate) fn name_hash(relation: &Relation) -> u32 {
-    fnv1a(format!("{}\0{}", relation.schema, relation.table).as_bytes())
+    fnv1a(format!("{}\0{}", relation.name.schema, relation.name.table).as_bytes())
 }
 
 /// The number and the hash of a type's [`TypeMembers::members`].
@@ -156,7 +156,7 @@ impl Layout {
             .change_events
             .iter()
             .flat_map(|it| &it.key_columns);
-        let path = |it: &Column| format!("{}.{}.{}", relation.schema, relation.table, it.name);
+        let path = |it: &Column| format!("{}.{}", relation.name, it.name);
         let has_configured_key =
             patterns.any(|pattern| relation.columns.iter().any(|it| pattern.matches(&path(it))));
         let shows_key = relation.replica_identity == b'd' && !has_configured_key;
@@ -186,6 +186,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::TableName;
 
     #[test]
     fn only_a_wider_text_or_numeric_keeps_its_values() {
@@ -235,15 +236,14 @@ mod tests {
     fn each_hash_of_a_fact_has_its_released_value() {
         let relation = Relation {
             oid: 1,
-            schema: "a".to_owned(),
-            table: "b".to_owned(),
+            name: TableName::new("a", "b"),
             replica_identity: b'd',
             columns: Vec::new(),
         };
         assert_eq!(short_hash("a"), 0xcd20);
         assert_eq!(name_hash(&relation), 0x10f3_abd2);
         assert_eq!(
-            TypeFact::of(&[relation.schema, relation.table]).hash,
+            TypeFact::of(&[relation.name.schema, relation.name.table]).hash,
             0x10f3_abd2
         );
     }

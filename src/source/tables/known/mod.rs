@@ -205,10 +205,7 @@ impl KnownTables {
         if !std::mem::take(&mut self.lacks_names) {
             return;
         }
-        let name_of = |oid: &u32| match own.get(oid)? {
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
-            Own::PartitionOf(_) => None,
-        };
+        let name_of = |oid: &u32| own.get(oid)?.name().cloned();
         // Exactly the tables whose names are in change events have a column mark, but the oldest lists have none.
         let has_column_marks = self.entries.values().any(|it| it.column_mark.is_some());
         for (oid, entry) in &mut self.entries {
@@ -217,9 +214,10 @@ impl KnownTables {
             }
             entry.unprobed = Some(Unprobed { name: name_of(oid) });
             let root = match own.get(oid) {
-                Some(Own::Table(..)) => continue,
-                Some(Own::PartitionOf(root)) => name_of(root)
-                    .map(|(schema, table)| Parent::Root(*root, format!("{schema}.{table}"))),
+                Some(Own::Table(_)) => continue,
+                Some(Own::PartitionOf(root)) => {
+                    name_of(root).map(|name| Parent::Root(*root, name.to_string()))
+                }
                 // `own` is limited in size.
                 None => None,
             };

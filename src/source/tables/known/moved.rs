@@ -14,7 +14,7 @@ impl KnownTables {
         let mut labels: BTreeMap<u32, String> = self
             .published
             .all()
-            .map(|table| (table.oid, format!("{}.{}", table.name.0, table.name.1)))
+            .map(|table| (table.oid, table.name.to_string()))
             .collect();
         labels.extend(self.published.labels());
         let mut moved = self.moved.clone();

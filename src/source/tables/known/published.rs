@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::source::catalog::TableName;
+use crate::common::table::TableName;
 use crate::source::tables::listing::{CapturedTables, PartitionedTable};
 
 const MAX_FORMER: usize = 250;
@@ -36,7 +36,7 @@ impl Parent {
 pub(crate) struct PublishedTable {
     pub(crate) parent: Parent,
     /// The schema name and the table name that the table's change events have.
-    pub(crate) name: (String, String),
+    pub(crate) name: TableName,
     pub(crate) oid: u32,
 }
 
@@ -106,7 +106,7 @@ impl PublishedTables {
             .chain(&self.present)
     }
 
-    pub(crate) fn holders(&self) -> BTreeMap<(String, String), NameHolder> {
+    pub(crate) fn holders(&self) -> BTreeMap<TableName, NameHolder> {
         let mut holders = BTreeMap::new();
         for table in self.dismissed.iter().chain(&self.former) {
             holders.insert(table.name.clone(), NameHolder::Former(table.oid));
@@ -135,7 +135,7 @@ impl PublishedTables {
             .iter()
             .filter(|it| it.parent != Parent::Unknown)
         {
-            labels.insert(table.oid, format!("{}.{}", table.name.0, table.name.1));
+            labels.insert(table.oid, table.name.to_string());
         }
         labels
     }
@@ -266,7 +266,7 @@ impl PublishedTables {
 
     /// Records a table that appeared in the stream, because it may be dropped before the catalog is listed again.
     /// Returns whether its name is new.
-    pub(crate) fn add_streamed(&mut self, oid: u32, name: (String, String)) -> bool {
+    pub(crate) fn add_streamed(&mut self, oid: u32, name: TableName) -> bool {
         let is_new = self.names.insert(name.clone());
         if is_new {
             let parent = Parent::Unknown;
@@ -290,8 +290,8 @@ mod tests {
     use super::*;
     use crate::source::tables::codec::published::Published;
 
-    fn name(table: &str) -> (String, String) {
-        ("public".to_owned(), table.to_owned())
+    fn name(table: &str) -> TableName {
+        TableName::new("public", table)
     }
 
     fn partitions(oids: Range<u32>) -> Vec<PublishedTable> {

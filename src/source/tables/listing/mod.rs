@@ -22,9 +22,10 @@ use super::known::options::PublicationOptions;
 use super::known::tally::UpdateTally;
 use super::restrictions::Restrictions;
 use crate::common::diagnostic::Step;
+use crate::common::table::TableName;
 use crate::config::TableFilter;
 use crate::source::RuleNames;
-use crate::source::catalog::{Publication, Table, TableName, TypeMembers};
+use crate::source::catalog::{Publication, Table, TypeMembers};
 use attached::AttachedPartitions;
 pub(super) use definition::{ColumnState, TableDefinition};
 pub(crate) use definition::{Destination, RecordShape, ShapeOf};
@@ -81,9 +82,10 @@ impl CapturedTable {
 
     /// The `schema.table` of each table that it is a partition of, nearest first.
     pub(crate) fn ancestor_labels(&self) -> Vec<String> {
-        let roots = self.exposure.roots.iter();
-        roots
-            .map(|(schema, table)| format!("{schema}.{table}"))
+        self.exposure
+            .roots
+            .iter()
+            .map(TableName::to_string)
             .collect()
     }
 }

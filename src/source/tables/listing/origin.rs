@@ -135,7 +135,7 @@ impl<'p> Additions<'p> {
 
 fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&'p Member> {
     let names = table.ancestor_names.iter().chain([&table.name]);
-    let by_schema = names.filter_map(|(schema, _)| publication.schemas.get(schema));
+    let by_schema = names.filter_map(|name| publication.schemas.get(&name.schema));
     publication
         .members_of(table)
         .chain(by_schema)

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CapturedTable, CapturedTables, usable_key};
 use crate::common::error::Failure;
-use crate::source::catalog::{Catalog, Publication, Table, TableName};
+use crate::common::table::TableName;
+use crate::source::catalog::{Catalog, Publication, Table};
 
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionedTable {

@@ -14,10 +14,11 @@ use super::origin::{Additions, Origin, read_origins};
 use super::partitioned::PartitionedTable;
 use super::{CapturedTable, CapturedTables, Exposure};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::offset::OwnTables;
 use crate::postgres::{ReadTransaction, Session};
-use crate::source::catalog::{Catalog, CatalogListing, Publication, Selection, Table, TableName};
+use crate::source::catalog::{Catalog, CatalogListing, Publication, Selection, Table};
 use crate::source::change_events::publication::{takes_every_table, widening_step};
 use crate::source::listing::Restarts;
 use crate::source::tables::detached::UnpublishedTable;
@@ -224,19 +225,16 @@ impl CatalogRows {
     ) -> Option<CapturedTable> {
         let origin = |table: &Table| self.origins.get(&table.oid).cloned();
         let name = table.configured_name(&connector.tables);
-        let (schema, selected) = self.senders.roots.get(&table.oid).unwrap_or(&name);
+        let selected = self.senders.roots.get(&table.oid).unwrap_or(&name);
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
         // Before Postgres 14, a table that was never analyzed has 0 rows instead of -1.
         let fewest = if table.server_major < 14 { 1.0 } else { 0.0 };
         let key = usable_key(table, &self.publication);
         Some(CapturedTable {
             label: table.label(),
-            selected_as: format!("{schema}.{selected}"),
+            selected_as: selected.to_string(),
             is_outbox: !is_change_table(connector, routing, &name),
-            has_change_events: matches!(
-                routing(connector, &name.0, &name.1),
-                TableRouting::ChangeEvents(_)
-            ),
+            has_change_events: matches!(routing(connector, &name), TableRouting::ChangeEvents(_)),
             origin: origin(table)?,
             partitions: table
                 .leaves()
@@ -276,16 +274,14 @@ impl Senders {
                 tables.push(table.clone());
                 continue;
             }
-            let leaves = table
-                .leaves()
-                .filter(|leaf| filter.takes_leaf(&leaf.name.0, &leaf.name.1));
+            let leaves = table.leaves().filter(|leaf| filter.takes_leaf(&leaf.name));
             roots.extend(leaves.map(|leaf| (leaf.oid, table.configured_name(filter))));
         }
         let leaves = Vec::from_iter(roots.keys().copied());
         tables.extend(catalog.tables(&leaves).await?);
         let options = connector.change_events.as_ref();
         let signals = options.and_then(|it| it.signals.as_ref());
-        tables.retain(|it| !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1)));
+        tables.retain(|it| !signals.is_some_and(|s| s.is(&it.name)));
         // A child by `INHERITS` must not write to the topic of its parent.
         tables.retain(|table| table.listed_parent.is_none());
         let unpublished = tables.extract_if(.., |table| !publication.sends(table));

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
-use crate::source::catalog::{Catalog, TableName};
+use crate::source::catalog::Catalog;
 
 /// The order of the `columns` does not count.
 pub(super) fn hash_of_columns<'c>(columns: impl Iterator<Item = &'c String>) -> u32 {
@@ -28,9 +29,7 @@ pub(super) async fn read_excluded_columns(
         return Ok(excluded);
     }
     let mut tables = catalog.all_tables_with_foreign().await?;
-    tables.retain(|table| {
-        table.ancestors.is_empty() && filter.excludes(&table.name.0, &table.name.1)
-    });
+    tables.retain(|table| table.ancestors.is_empty() && filter.excludes(&table.name));
     let columns = catalog.column_names(&tables).await?;
     for table in tables {
         if let Some(names) = columns.get(&table.oid).filter(|names| !names.is_empty()) {

@@ -6,11 +6,12 @@ use super::copies::read_excluded_columns;
 use super::hiding::Hiding;
 use super::seen::{Membership, Output, SeenTable};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, Treatment};
 use crate::postgres::LockWait;
 use crate::postgres::row::Column;
-use crate::source::catalog::{Catalog, Publication, Selection, Table, TableName, Types};
+use crate::source::catalog::{Catalog, Publication, Selection, Table, Types};
 use crate::source::resolved::RuleNames;
 use crate::source::row::Relation;
 use crate::source::{RouteTable, TableRouting, is_change_table};
@@ -114,9 +115,7 @@ impl Restrictions {
                 if table.listed_parent.is_some() && !is_outbox {
                     continue;
                 }
-                if !is_outbox
-                    && matches!(routing(connector, &name.0, &name.1), TableRouting::Filtered)
-                {
+                if !is_outbox && matches!(routing(connector, &name), TableRouting::Filtered) {
                     restrictions.excluded.push(ExcludedTable {
                         oid: sender.oid,
                         name,
@@ -278,7 +277,7 @@ fn see(
     Ok(seen)
 }
 
-fn with_all_columns(table: &Table, (schema, name): TableName) -> Relation {
+fn with_all_columns(table: &Table, name: TableName) -> Relation {
     let columns = table.columns.iter().map(|column| Column {
         name: column.name.clone(),
         key: table.is_in_identity(table.identity, &column.name),
@@ -287,8 +286,7 @@ fn with_all_columns(table: &Table, (schema, name): TableName) -> Relation {
     });
     Relation {
         oid: table.oid,
-        schema,
-        table: name,
+        name,
         replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
         columns: columns.collect(),
     }

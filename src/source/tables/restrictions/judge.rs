@@ -184,12 +184,11 @@ impl<'a> Judge<'a> {
                 let is_selected_by_name = self.is_selected_by_name(seen);
                 return excluded.oid == seen.oid && is_later && !is_selected_by_name;
             }
-            let (schema, table) = &excluded.name;
             let is_same = excluded.oid == seen.oid && (is_later || excluded.is_partition);
             // After a restore, any later table can be the one that has vanished.
             (is_same || (excluded.oid == UNKNOWN_OID && is_later))
-                && format!("{schema}.{table}") != *seen.label()
-                && (excluded.is_dropped_by_transform || connector.tables.excludes(schema, table))
+                && excluded.name.to_string() != *seen.label()
+                && (excluded.is_dropped_by_transform || connector.tables.excludes(&excluded.name))
         })
     }
 
@@ -207,7 +206,7 @@ impl<'a> Judge<'a> {
             .any(|excluded| excluded.oid == seen.oid);
         let is_copy = seen.has_change_events
             && !was_excluded
-            && self.connector.tables.excludes(&name.0, &name.1)
+            && self.connector.tables.excludes(name)
             && !mismatch.accepts_table(&seen.names)
             && !self.is_selected_by_name(seen);
         is_copy.then(|| ExcludedTable {

@@ -7,11 +7,11 @@ use super::hiding::{is_included, is_mentioned};
 use super::judge::Judge;
 use super::loss::Cause;
 use super::seen::{Output, SeenTable};
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::offset::{
     ColumnName, Doubt, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
 };
-use crate::source::catalog::TableName;
 use crate::source::resolved::RuleNames;
 
 /// How many excluded tables are remembered. The oldest are kept, since newer ones are often staging tables.

@@ -287,15 +287,13 @@ fn of_exclusion(
     excluded: &ExcludedTable,
 ) -> Diagnostic {
     let label = seen.label().as_str();
-    let (schema, table) = &excluded.name;
+    let table = &excluded.name;
     let problem = Diagnostic::new(if excluded.is_copy {
-        format!(
-            "{label} was created with exactly the columns of the excluded table {schema}.{table}"
-        )
+        format!("{label} was created with exactly the columns of the excluded table {table}")
     } else if excluded.oid == seen.oid {
-        format!("{label} has lost the exclusion that it had as {schema}.{table}")
+        format!("{label} has lost the exclusion that it had as {table}")
     } else {
-        format!("{label} may be the excluded table {schema}.{table}")
+        format!("{label} may be the excluded table {table}")
     });
     let mismatch = &connector.routing.columns.mismatch;
     keep_table_hidden(connector, problem, &[label])

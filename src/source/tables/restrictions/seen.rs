@@ -145,7 +145,7 @@ impl SeenTable {
         rules: &[ColumnRule],
         names: Vec<String>,
     ) -> Self {
-        let routing = routing(connector, &relation.schema, &relation.table);
+        let routing = routing(connector, &relation.name);
         // A transform may give the name of an excluded column to another field.
         let transformed = by_transforms(connector, &routing, relation, facts, |at| {
             !rules[at].is_shown
@@ -194,9 +194,7 @@ impl SeenTable {
         }
         let is_dropped = !columns.is_empty() && transformed.iter().all(|it| *it == Hiding::All);
         let output = match routing {
-            _ if is_dropped || connector.reads_only_signals(&relation.schema, &relation.table) => {
-                Output::Nothing
-            }
+            _ if is_dropped || connector.reads_only_signals(&relation.name) => Output::Nothing,
             TableRouting::Filtered | TableRouting::Unrouted(_) => Output::Nothing,
             TableRouting::Routed(_) if connector.errors.letters_in_use().is_none() => {
                 Output::RoutedColumns

@@ -8,6 +8,7 @@ use super::loss::{Cause, LostRestriction};
 use super::seen::SeenTable;
 use super::undecided::{ColumnDecisions, LeftOutColumns, UndecidedColumn};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::offset::{
     HiddenNames, Own, StoredOffset, TableNames, Treatment, UNKNOWN_OID, is_complete,
@@ -65,13 +66,10 @@ impl Past {
         if stored.tables.is_empty() || !is_complete(&stored.tables) {
             return Self::Unlisted;
         }
-        let labels = stored.tables.values().filter_map(|own| match own {
-            Own::Table(schema, table) => Some(format!("{schema}.{table}")),
-            Own::PartitionOf(_) => None,
-        });
+        let names = stored.tables.values().filter_map(Own::name);
         Self::Tables {
             oids: stored.tables.keys().copied().collect(),
-            labels: labels.collect(),
+            labels: names.map(TableName::to_string).collect(),
         }
     }
 

@@ -7,6 +7,7 @@ use super::loss::LostRestriction;
 use super::seen::{Membership, SeenFilter, SeenTable};
 use super::stored::LastListing;
 use super::undecided::{self, left_out_of};
+use crate::common::table::TableName;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, HiddenNames, UNKNOWN_OID};
@@ -45,7 +46,7 @@ fn filtered(table: Table) -> Table {
     }
 }
 
-fn routing<'c>(_: &'c SourceConnector, _: &str, _: &str) -> TableRouting<'c> {
+fn routing<'c>(_: &'c SourceConnector, _: &TableName) -> TableRouting<'c> {
     TableRouting::ChangeEvents(super::Probes {
         chain: |_, _, _| unreachable!("there are no transforms"),
         unfit: |_, _, _, _| Vec::new(),
@@ -69,8 +70,7 @@ fn see(connector: &SourceConnector, table: Table) -> SeenTable {
     });
     let relation = Relation {
         oid: table.oid,
-        schema: "s".to_owned(),
-        table: table.names.split(' ').next().unwrap().to_owned(),
+        name: TableName::new("s", table.names.split(' ').next().unwrap()),
         replica_identity: b'd',
         columns: columns.collect(),
     };
@@ -100,10 +100,10 @@ fn list(connector: &SourceConnector, tables: &[Table]) -> Restrictions {
     for table in tables {
         let seen = see(connector, *table);
         listed.existing.insert(table.oid);
-        if connector.tables.excludes("s", table.names) {
+        if connector.tables.excludes(&TableName::new("s", table.names)) {
             listed.excluded.push(ExcludedTable {
                 oid: table.oid,
-                name: ("s".to_owned(), table.names.to_owned()),
+                name: TableName::new("s", table.names),
                 is_partition: false,
                 is_dropped_by_transform: false,
                 is_copy: false,
@@ -111,7 +111,7 @@ fn list(connector: &SourceConnector, tables: &[Table]) -> Restrictions {
             let hash = hash_of_columns(seen.columns.iter().map(|column| &column.name));
             listed
                 .excluded_columns
-                .insert(hash, ("s".to_owned(), table.names.to_owned()));
+                .insert(hash, TableName::new("s", table.names));
         } else {
             listed.tables.push(ListedTable {
                 seen,

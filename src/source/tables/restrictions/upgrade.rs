@@ -18,8 +18,7 @@ impl ReleasedNames {
     ) -> HiddenNames {
         let mut names = HiddenNames::default();
         for (oid, table) in &self.guarded {
-            let (schema, name) = &table.table;
-            let label = format!("{schema}.{name}");
+            let label = table.table.to_string();
             let upgraded = of_guarded(connector, *oid, &label, table);
             names.tables.insert(label, upgraded);
         }

@@ -60,7 +60,7 @@ fn is_in_configured_key(connector: &SourceConnector, relation: &Relation, index:
         .change_events
         .iter()
         .flat_map(|options| &options.key_columns)
-        .any(|entry| entry.matches(&format!("{}.{}.{column}", relation.schema, relation.table)))
+        .any(|entry| entry.matches(&format!("{}.{column}", relation.name)))
 }
 
 fn routes_by(router: &Router, column: &str) -> bool {

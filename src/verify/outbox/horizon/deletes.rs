@@ -96,7 +96,7 @@ impl DeleteWatch {
     pub(super) async fn read(&mut self, session: &Session, ownership: &Ownership) {
         self.read_at = Some(Instant::now());
         let mut tables = ownership.all();
-        tables.retain(|_, own| matches!(own, Own::Table(..)));
+        tables.retain(|_, own| matches!(own, Own::Table(_)));
         let tables: Vec<u32> = tables.into_keys().collect();
         match read_deletes(session, &tables).await {
             Ok(statistics) => {

@@ -80,7 +80,7 @@ impl WitnessCollector {
     fn find_columns(&mut self, relation: &Relation) -> Option<Columns> {
         let label = self.ownership.label(relation.oid);
         let label = label.filter(|_| self.connector.has_event_ids())?;
-        let router = router_of(&self.connector, &relation.schema, &relation.table).ok()?;
+        let router = router_of(&self.connector, &relation.name).ok()?;
         let typed: Vec<_> = relation
             .columns
             .iter()

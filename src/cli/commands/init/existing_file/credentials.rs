@@ -35,7 +35,7 @@ pub(super) async fn verify(
                         .any(|entry| entry.spells_column(&names, &name));
                 let is_credential = table
                     .column(&name)
-                    .is_some_and(|column| suggests_credential(&table.name.1, column));
+                    .is_some_and(|column| suggests_credential(&table.name.table, column));
                 let path = format!("{}.{name}", table.label());
                 if is_decided || !is_credential || paths.contains(&path) {
                     continue;

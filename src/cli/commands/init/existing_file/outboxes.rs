@@ -7,6 +7,7 @@ use crate::cli::commands::init::server::address;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::shell::{join, program};
+use crate::common::table::TableName;
 use crate::config::SourceConnector;
 use crate::records::router_of;
 use crate::source::catalog::Table;
@@ -20,7 +21,7 @@ fn outboxes<'p>(source: &SourceConnector, plan: &'p PublicationPlan<'_>) -> Vec<
     plan.published
         .iter()
         .filter(|table| table.ancestors.is_empty())
-        .filter(|table| router_of(source, &table.name.0, &table.name.1).is_ok())
+        .filter(|table| router_of(source, &table.name).is_ok())
         .collect()
 }
 
@@ -110,7 +111,7 @@ pub(super) async fn creation_step(preparation: &Preparation<'_>) -> Result<Optio
     let schema = admin.session.row("look for the outbox", sql).await?;
     if !schema
         .get(0)
-        .is_some_and(|schema| source.tables.takes(schema, "outbox"))
+        .is_some_and(|schema| source.tables.takes(&TableName::new(schema, "outbox")))
     {
         return Ok(None);
     }

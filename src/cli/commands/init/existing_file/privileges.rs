@@ -10,6 +10,7 @@ use crate::cli::commands::init::dialogue::Dialogue;
 use crate::cli::commands::init::survey::{ROLE_ON_NEON, replication_grant};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::config::{Secret, SourceConnector};
 use crate::postgres::{
     LockWait, Session, identifier, is_refusal, literal, lock_against_migrations,
@@ -84,7 +85,7 @@ impl Privileges {
         let without_usage = tables
             .iter()
             .filter(|table| found.without_usage.contains(&table.oid));
-        for schema in BTreeSet::from_iter(without_usage.map(|table| &table.name.0)) {
+        for schema in BTreeSet::from_iter(without_usage.map(|table| &table.name.schema)) {
             grants.push(Grant::new(
                 format!("GRANT USAGE ON SCHEMA {} TO {role}", identifier(schema)),
                 format!("has_schema_privilege(r.oid, {}, 'USAGE')", literal(schema)),
@@ -329,7 +330,10 @@ fn spells(written: &str, name: &str) -> bool {
 }
 
 fn spells_table(written: &str, table: &Table) -> bool {
-    let (schema, name) = &table.name;
+    let TableName {
+        schema,
+        table: name,
+    } = &table.name;
     let mut dots = written.match_indices('.');
     (table.is_visible && spells(written, name))
         || dots.any(|(at, _)| spells(&written[..at], schema) && spells(&written[at + 1..], name))

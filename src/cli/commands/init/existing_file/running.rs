@@ -67,8 +67,8 @@ fn without_entries_for(filter: &TableFilter, tables: &[&Table]) -> TableFilter {
     let mut earlier = filter.clone();
     for table in tables {
         let parents = table.ancestor_names.iter().chain(&table.listed_parent);
-        for (schema, name) in parents.chain([&table.name]) {
-            let label = format!("{schema}.{name}");
+        for name in parents.chain([&table.name]) {
+            let label = name.to_string();
             let entries = &mut earlier.tables.include;
             entries.retain(|entry| !entry.matches(&label));
         }

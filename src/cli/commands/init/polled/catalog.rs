@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use super::computed::Computed;
 use crate::common::error::Failure;
+use crate::common::table::TableName;
 use crate::postgres::{LockWait, Session, number, table_rows};
 use crate::source::Catalog;
 use crate::source::catalog::{self, oid_array};
@@ -103,8 +104,7 @@ pub(super) fn among(word: &str, list: &str) -> bool {
 
 #[derive(Debug, Clone)]
 pub(super) struct Table {
-    pub(super) schema: String,
-    pub(super) name: String,
+    pub(super) name: TableName,
     /// `schema.table`, quoted where SQL needs that.
     pub(super) sql: String,
     /// Without generated columns, which Postgres neither publishes nor updates.
@@ -133,7 +133,7 @@ impl Table {
     }
 
     pub(super) fn label(&self) -> String {
-        format!("{}.{}", self.schema, self.name)
+        self.name.to_string()
     }
 
     /// The column of one of `kinds` with the earliest of the plain `names`.
@@ -265,8 +265,7 @@ async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Tab
         let columns = columns.remove(&table.oid)?.into_iter();
         Some(Table {
             columns: columns.filter_map(|it| complete(it, &table)).collect(),
-            schema: table.name.0,
-            name: table.name.1,
+            name: table.name,
             sql: table.sql,
             computed: Vec::new(),
             filter: None,

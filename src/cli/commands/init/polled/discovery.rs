@@ -25,7 +25,7 @@ enum Likeness {
 }
 
 fn likeness(table: &Table) -> Option<Likeness> {
-    let name = plain(&table.name);
+    let name = plain(&table.name.table);
     if OTHERS.iter().any(|word| name.contains(word)) {
         return None;
     }

@@ -283,7 +283,6 @@ pub(super) async fn examine(
     let name = |column: Option<&Column>| column.map(|it| it.name.clone()).unwrap_or_default();
     Ok(Polled {
         table: OutboxTable {
-            schema: table.schema.clone(),
             name: table.name.clone(),
             columns: OutboxColumns {
                 id: layout.id.name.clone(),
