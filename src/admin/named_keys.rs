@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::text::counted;
 use crate::config::syntax::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, key_from_json};
 use crate::config::{Config, SnapshotRequest, SourceConnector};
@@ -253,7 +253,7 @@ async fn assign(
     keys: Vec<LocatedKey>,
 ) -> Result<Assignment, Failure> {
     let mut assignment = Assignment::default();
-    let mut by_partition = BTreeMap::<u32, Vec<Key>>::new();
+    let mut by_partition = BTreeMap::<Oid, Vec<Key>>::new();
     for located in keys {
         match located.partition {
             Some(oid) if target.tables.iter().any(|it| it.origin.oid == oid) => {

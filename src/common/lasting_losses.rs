@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::record::wall_clock_ms;
+use crate::common::table::Oid;
 
 /// The names of the variants and their fields are stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +15,7 @@ pub(crate) enum LastingLoss {
     Unproven {
         incident: Incident,
         /// Some of the tables that the incident is known to affect.
-        oids: Vec<u32>,
+        oids: Vec<Oid>,
         reason: UnprovenReason,
         /// The table that seems to have entered the publication late has a column list there.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::letter::{Body, Cause, ErrorStage, Kept, Letter, RowOperation};
 use crate::common::lsn::{CommitInfo, Lsn};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::row::{Cell, Column};
 use crate::source::row::Relation;
 
@@ -223,7 +223,7 @@ impl<'a> Object<'a> {
             _ => return Err(Unreadable("operation")),
         };
         let relation = Relation {
-            oid: self.number("oid")?,
+            oid: Oid(self.number("oid")?),
             name: TableName::new(self.text("schema")?, self.text("table")?),
             replica_identity: match self.text("replica_identity")?.as_bytes() {
                 [identity] => *identity,
@@ -253,7 +253,7 @@ impl<'a> Object<'a> {
                 Ok(Column {
                     name: column.text("name")?.to_owned(),
                     key: column.flag("key")?,
-                    type_oid: column.number("type_oid")?,
+                    type_oid: Oid(column.number("type_oid")?),
                     type_modifier: column
                         .get("type_modifier")?
                         .as_i64()

@@ -1,19 +1,19 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::row::Tuple;
 
 fn relation(columns: usize) -> Relation {
     Relation {
-        oid: 16_384,
+        oid: Oid(16_384),
         name: TableName::new("public", "outbox"),
         replica_identity: b'd',
         columns: (0..columns)
             .map(|at| Column {
                 name: format!("c{at}"),
                 key: at == 0,
-                type_oid: 25,
+                type_oid: Oid(25),
                 type_modifier: -1,
             })
             .collect(),

@@ -6,6 +6,7 @@ use super::causes::Cause;
 use super::report::{Report, sample};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::{SourceConnector, TransformKind};
 use crate::postgres::{Session, literal};
 use crate::records::{message_topic, raw_topic};
@@ -51,7 +52,7 @@ async fn sent_rows(
     session: &Session,
     publication: &Publication,
     tables: &[Table],
-) -> Result<Vec<(u32, (u32, Option<String>))>, Failure> {
+) -> Result<Vec<(Oid, (Oid, Option<String>))>, Failure> {
     let mut filters = Catalog::new(session)
         .row_filters(publication, tables)
         .await?;
@@ -93,7 +94,7 @@ pub(super) async fn compare_publications(
     let publication = catalog.publication(live).await?.unwrap_or_default();
     let mut lacking = sent_rows(session, &publication, &tables).await?;
     lacking.retain(|(_, rows)| !covered.contains(rows) && !covered.contains(&(rows.0, None)));
-    let lacking: Vec<u32> = lacking.into_iter().map(|(oid, _)| oid).collect();
+    let lacking: Vec<Oid> = lacking.into_iter().map(|(oid, _)| oid).collect();
     let mut outboxes = BTreeSet::new();
     let mut others = BTreeSet::new();
     for table in catalog.tables(&lacking).await? {

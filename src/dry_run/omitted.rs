@@ -22,7 +22,7 @@ use super::display;
 use super::live::{may_be_outbox, router_columns};
 use super::report::sample;
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{Renamed, SourceConnector, Worker};
 use crate::offset::{Own, OwnTables, is_complete};
 use crate::postgres::Session;
@@ -42,7 +42,7 @@ pub(super) struct OmittedTables {
     /// The tables that the file lists under a former name.
     pub(super) renamed: Vec<Renamed>,
     /// Omitted tables that have the columns of one of the file's routers, or the default ones.
-    outboxes: BTreeSet<u32>,
+    outboxes: BTreeSet<Oid>,
     id_columns: Vec<String>,
     /// The names of the omitted tables that have received rows.
     written: BTreeSet<String>,
@@ -80,7 +80,7 @@ impl OmittedTables {
         let mut tables = catalog.all_tables().await?;
         tables.retain(|table| publication.sends(table) && !omitted.listed.contains_key(&table.oid));
         tables.retain(|table| !knows_all || stored.contains_key(&table.oid));
-        let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+        let oids: Vec<Oid> = tables.iter().map(|table| table.oid).collect();
         for table in catalog.tables(&oids).await? {
             lost.extend(stored.contains_key(&table.oid).then(|| table.label()));
             let is_outbox = may_be_outbox(connector, &publication, &table);
@@ -107,7 +107,7 @@ impl OmittedTables {
         tables
     }
 
-    pub(super) fn is_listed(&self, oid: u32) -> bool {
+    pub(super) fn is_listed(&self, oid: Oid) -> bool {
         self.listed.contains_key(&oid)
     }
 

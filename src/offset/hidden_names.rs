@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, Offset, OffsetStore, Release, StoredOffset, codec};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 
 /// Stands for the OID of a table that was last seen in another database.
-pub(crate) const UNKNOWN_OID: u32 = 0;
+pub(crate) const UNKNOWN_OID: Oid = Oid::INVALID;
 
 /// How many hashes are kept of entries that the file no longer has, for a standby or a rollback with an older file.
 const FORMER_ENTRIES_MAX: usize = 500;
@@ -46,7 +46,7 @@ pub(crate) struct HiddenNames {
 #[serde(default)]
 pub(crate) struct TableNames {
     /// The table to which the column numbers refer.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// The `schema.table` of each table that it is a partition of.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) roots: Vec<String>,
@@ -139,7 +139,7 @@ pub(crate) enum Treatment {
 #[serde(default)]
 pub(crate) struct RowFilter {
     /// The table on which the filter was seen.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) condition: Option<String>,
     /// The `relreplident` under which Postgres accepted updates and deletes, if the publication had those.
@@ -153,7 +153,7 @@ pub(crate) struct RowFilter {
 /// A table that an exclude list names, or whose records a transform drops.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ExcludedTable {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) name: TableName,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_partition: bool,
@@ -187,7 +187,7 @@ impl TableNames {
     }
 
     /// Makes these the names of the table `oid`.
-    pub(crate) fn move_to(&mut self, oid: u32) {
+    pub(crate) fn move_to(&mut self, oid: Oid) {
         if std::mem::replace(&mut self.oid, oid) != oid {
             for column in self.columns.values_mut() {
                 column.number = None;
@@ -417,7 +417,7 @@ mod tests {
     fn another_database_keeps_the_names_without_their_numbers() {
         let names = decode(false);
         let table = &names.tables["s.a"];
-        assert_eq!((table.oid, names.excluded[0].oid), (0, 0));
+        assert_eq!((table.oid, names.excluded[0].oid), (Oid(0), Oid(0)));
         assert_eq!(table.columns["card"].treatment, Treatment::Unlisted);
         assert!(table.columns.values().all(|it| it.number.is_none()));
     }

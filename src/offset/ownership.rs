@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::lsn::Lsn;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 
 /// Why a table counts as an outbox table of the connector.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(crate) enum Own {
     /// The configuration matches this name, which the table has or had before a rename.
     Table(TableName),
     /// The table is, or was, a partition or `INHERITS` child of the table with this OID.
-    PartitionOf(u32),
+    PartitionOf(Oid),
 }
 
 impl Own {
@@ -30,10 +30,10 @@ impl Own {
 }
 
 /// For each table OID, the schema and name of every table that it has been a partition of.
-pub(super) type Roots = BTreeMap<u32, BTreeSet<TableName>>;
+pub(super) type Roots = BTreeMap<Oid, BTreeSet<TableName>>;
 
 /// The connector's outbox tables, by OID.
-pub(crate) type OwnTables = BTreeMap<u32, Own>;
+pub(crate) type OwnTables = BTreeMap<Oid, Own>;
 
 /// Maximum number of partitions stored; the newest are kept, because they receive the rows. With
 /// [`TABLES_MAX`] it limits the list to a few kilobytes.
@@ -58,11 +58,11 @@ struct OwnershipState {
     former: OwnTables,
     until: Option<Lsn>,
     /// The former tables whose last rows this process has delivered.
-    departed: BTreeSet<u32>,
+    departed: BTreeSet<Oid>,
     /// The tables in `own` that the stream has shown, and no catalog check has found yet.
-    unlisted: BTreeSet<u32>,
+    unlisted: BTreeSet<Oid>,
     /// Outbox tables that are not partitioned. [`Own::PartitionOf`] such a table means inheritance.
-    unpartitioned: BTreeSet<u32>,
+    unpartitioned: BTreeSet<Oid>,
     /// The partition roots that tables had before a detach or a rename. The column masks and
     /// filters for those roots still apply.
     lost_roots: Roots,
@@ -72,7 +72,7 @@ struct OwnershipState {
     /// There are changes that are not stored yet.
     dirty: bool,
     /// Renamed tables that were warned about.
-    renamed: BTreeSet<u32>,
+    renamed: BTreeSet<Oid>,
     /// The cached encoding; `None` after a change.
     encoded: Option<Arc<str>>,
 }
@@ -124,13 +124,13 @@ impl Ownership {
         if (&state.own, &state.former) != (&own, &former) {
             state.encoded = None;
         }
-        let tables: BTreeSet<u32> = own.keys().chain(former.keys()).copied().collect();
+        let tables: BTreeSet<Oid> = own.keys().chain(former.keys()).copied().collect();
         // A new partition may have been written before its root was renamed.
-        let root_of_new = |oid: &u32| match own.get(oid)? {
+        let root_of_new = |oid: &Oid| match own.get(oid)? {
             Own::PartitionOf(parent) => state.root(*parent).or_else(|| state.name(*parent)),
             Own::Table(_) => None,
         };
-        let with_root = |oid: &u32| Some((*oid, state.root(*oid).or_else(|| root_of_new(oid))?));
+        let with_root = |oid: &Oid| Some((*oid, state.root(*oid).or_else(|| root_of_new(oid))?));
         let earlier_roots = Vec::from_iter(tables.iter().filter_map(with_root));
         state.own = own;
         state.former = former;
@@ -152,7 +152,7 @@ impl Ownership {
     }
 
     /// Whether the slot may still have rows of another table than `oid` with the `schema.table` of `label`.
-    pub(crate) fn has_predecessor(&self, oid: u32, label: &str) -> bool {
+    pub(crate) fn has_predecessor(&self, oid: Oid, label: &str) -> bool {
         let tables = self.all();
         let others = tables.iter().filter(|(other, _)| **other != oid);
         let mut names = others.filter_map(|(_, own)| own.name());
@@ -160,12 +160,12 @@ impl Ownership {
     }
 
     /// Records which outbox tables are not partitioned.
-    pub(crate) fn add_unpartitioned(&self, tables: impl IntoIterator<Item = u32>) {
+    pub(crate) fn add_unpartitioned(&self, tables: impl IntoIterator<Item = Oid>) {
         self.0.lock().unpartitioned.extend(tables);
     }
 
     /// The configured name of `oid`, if it is an outbox table that is not partitioned.
-    pub(crate) fn unpartitioned_name(&self, oid: u32) -> Option<TableName> {
+    pub(crate) fn unpartitioned_name(&self, oid: Oid) -> Option<TableName> {
         let state = self.0.lock();
         state
             .name(oid)
@@ -173,7 +173,7 @@ impl Ownership {
     }
 
     /// Adds an outbox table that appeared in the stream, unless it is already known.
-    pub(crate) fn learn(&self, oid: u32, own: Own) {
+    pub(crate) fn learn(&self, oid: Oid, own: Own) {
         let mut state = self.0.lock();
         if state.find(oid).is_none() {
             state.own.insert(oid, own);
@@ -184,18 +184,18 @@ impl Ownership {
     }
 
     /// Why the table is an outbox table; `None` if it is not known as one.
-    pub(crate) fn find(&self, oid: u32) -> Option<Own> {
+    pub(crate) fn find(&self, oid: Oid) -> Option<Own> {
         self.0.lock().find(oid).cloned()
     }
 
     /// Whether the table `oid` used to be an outbox table, and the offset has passed its rows from
     /// that time.
-    pub(crate) fn has_departed(&self, oid: u32) -> bool {
+    pub(crate) fn has_departed(&self, oid: Oid) -> bool {
         self.0.lock().departed.contains(&oid)
     }
 
     /// The configured `schema.table` of the outbox table that `oid` is or belongs to.
-    pub(crate) fn label(&self, oid: u32) -> Option<String> {
+    pub(crate) fn label(&self, oid: Oid) -> Option<String> {
         let state = self.0.lock();
         let own = match state.find(oid)? {
             Own::PartitionOf(root) => state.find(*root)?,
@@ -205,7 +205,7 @@ impl Ownership {
     }
 
     /// Whether the last catalog check has found the outbox table that `oid` is or belongs to.
-    pub(crate) fn is_listed(&self, oid: u32) -> bool {
+    pub(crate) fn is_listed(&self, oid: Oid) -> bool {
         let state = self.0.lock();
         let table = match state.find(oid) {
             Some(Own::PartitionOf(root)) => *root,
@@ -215,7 +215,7 @@ impl Ownership {
     }
 
     /// The names of the tables that `oid` is or was a partition of.
-    pub(crate) fn roots(&self, oid: u32) -> Vec<TableName> {
+    pub(crate) fn roots(&self, oid: Oid) -> Vec<TableName> {
         let state = self.0.lock();
         let mut roots = state.lost_roots.get(&oid).cloned().unwrap_or_default();
         roots.extend(state.root(oid));
@@ -248,7 +248,7 @@ impl Ownership {
 
     /// Records that the table was renamed. Returns `true` the first time, so that the caller warns
     /// once.
-    pub(crate) fn warn_of(&self, oid: u32) -> bool {
+    pub(crate) fn warn_of(&self, oid: Oid) -> bool {
         let mut state = self.0.lock();
         let is_new = state.renamed.insert(oid);
         if is_new {
@@ -287,15 +287,15 @@ impl Ownership {
 }
 
 impl OwnershipState {
-    fn find(&self, oid: u32) -> Option<&Own> {
+    fn find(&self, oid: Oid) -> Option<&Own> {
         self.own.get(&oid).or_else(|| self.former.get(&oid))
     }
 
-    fn name(&self, oid: u32) -> Option<TableName> {
+    fn name(&self, oid: Oid) -> Option<TableName> {
         self.find(oid)?.name().cloned()
     }
 
-    fn root(&self, oid: u32) -> Option<TableName> {
+    fn root(&self, oid: Oid) -> Option<TableName> {
         let parent = |own: &Own| match own {
             Own::PartitionOf(parent) => self.find(*parent),
             Own::Table(_) => None,
@@ -304,7 +304,7 @@ impl OwnershipState {
         ancestors.take(DEPTH_MAX).last()?.name().cloned()
     }
 
-    fn lose_root(&mut self, oid: u32, root: TableName) {
+    fn lose_root(&mut self, oid: Oid, root: TableName) {
         self.lost_roots.entry(oid).or_default().insert(root.clone());
         self.pending_roots.entry(oid).or_default().insert(root);
     }
@@ -322,8 +322,8 @@ const NO_TABLES: &str = "[]";
 /// Encodes `[[oid, schema, table, partition, …], …]` as a string, because Connect allows no lists
 /// in an offset. Each partition is the difference from the previous OID, starting with the table's:
 /// OIDs are long, and partitions are usually created consecutively.
-fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
-    let mut partitions: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+fn encode(tables: &OwnTables, renamed: &BTreeSet<Oid>) -> String {
+    let mut partitions: BTreeMap<Oid, Vec<Oid>> = BTreeMap::new();
     let newest = tables.iter().rev().filter_map(|(oid, own)| match own {
         Own::PartitionOf(root) => Some((*oid, *root)),
         Own::Table(_) => None,
@@ -342,10 +342,10 @@ fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
         .into_iter()
         .map(|(oid, name)| {
             let mut entry = vec![json!(oid), json!(name.schema), json!(name.table)];
-            let mut before = i64::from(*oid);
+            let mut before = i64::from(oid.0);
             for partition in partitions.remove(oid).unwrap_or_default().into_iter().rev() {
-                entry.push(json!(i64::from(partition) - before));
-                before = i64::from(partition);
+                entry.push(json!(i64::from(partition.0) - before));
+                before = i64::from(partition.0);
             }
             Value::Array(entry)
         })
@@ -377,11 +377,11 @@ pub(super) fn decode(text: &str) -> Option<OwnTables> {
             return None;
         };
         let mut last = oid.as_i64()?;
-        let root = u32::try_from(last).ok()?;
+        let root = Oid(u32::try_from(last).ok()?);
         tables.insert(root, Own::Table(TableName::new(schema, table)));
         for distance in partitions {
             last = last.checked_add(distance.as_i64()?)?;
-            tables.insert(u32::try_from(last).ok()?, Own::PartitionOf(root));
+            tables.insert(Oid(u32::try_from(last).ok()?), Own::PartitionOf(root));
         }
     }
     Some(tables)
@@ -389,7 +389,7 @@ pub(super) fn decode(text: &str) -> Option<OwnTables> {
 
 /// Encodes `[[[schema, table], [partition, …]], …]` as a string.
 fn encode_roots(roots: &Roots) -> String {
-    let mut partitions: BTreeMap<&TableName, Vec<u32>> = BTreeMap::new();
+    let mut partitions: BTreeMap<&TableName, Vec<Oid>> = BTreeMap::new();
     for (oid, names) in roots.iter().rev().take(PARTITIONS_MAX) {
         for name in names {
             partitions.entry(name).or_default().push(*oid);
@@ -400,7 +400,7 @@ fn encode_roots(roots: &Roots) -> String {
 
 /// Reads what [`encode_roots`] wrote; `None` for anything else.
 pub(super) fn decode_roots(text: &str) -> Option<Roots> {
-    let list: Vec<(TableName, Vec<u32>)> = serde_json::from_str(text).ok()?;
+    let list: Vec<(TableName, Vec<Oid>)> = serde_json::from_str(text).ok()?;
     let mut roots = Roots::new();
     for (name, partitions) in list {
         for oid in partitions {
@@ -429,11 +429,11 @@ mod tests {
     #[test]
     fn tables_and_partitions_survive_their_text() {
         let tables = OwnTables::from([
-            (20, Own::PartitionOf(100)),
-            (100, table("out\"box.Événements")),
-            (107, Own::PartitionOf(100)),
-            (u32::MAX, Own::PartitionOf(100)),
-            (200, table("other")),
+            (Oid(20), Own::PartitionOf(Oid(100))),
+            (Oid(100), table("out\"box.Événements")),
+            (Oid(107), Own::PartitionOf(Oid(100))),
+            (Oid(u32::MAX), Own::PartitionOf(Oid(100))),
+            (Oid(200), table("other")),
         ]);
         let text = encode(&tables, &BTreeSet::new());
         assert_eq!(decode(&text), Some(tables));
@@ -446,32 +446,32 @@ mod tests {
 
     #[test]
     fn of_very_many_partitions_the_youngest_are_stored_in_little_room() {
-        let mut tables = OwnTables::from([(1, table("outbox"))]);
-        tables.extend((0..5_000).map(|n| (4_000_000_000 + n * 7, Own::PartitionOf(1))));
+        let mut tables = OwnTables::from([(Oid(1), table("outbox"))]);
+        tables.extend((0..5_000).map(|n| (Oid(4_000_000_000 + n * 7), Own::PartitionOf(Oid(1)))));
         let text = encode(&tables, &BTreeSet::new());
         assert!(text.len() < 4_096, "{} bytes", text.len());
         let back = decode(&text).unwrap();
         assert_eq!(back.len(), 1 + PARTITIONS_MAX);
         assert!(!is_complete(&back));
-        assert!(back.contains_key(&(4_000_000_000 + 4_999 * 7)));
+        assert!(back.contains_key(&Oid(4_000_000_000 + 4_999 * 7)));
     }
 
     #[test]
     fn of_very_many_tables_the_renamed_ones_are_stored_first() {
-        let tables: OwnTables = (1..=5_000).map(|oid| (oid, table("outbox"))).collect();
-        let back = decode(&encode(&tables, &BTreeSet::from([3]))).unwrap();
+        let tables: OwnTables = (1..=5_000).map(|oid| (Oid(oid), table("outbox"))).collect();
+        let back = decode(&encode(&tables, &BTreeSet::from([Oid(3)]))).unwrap();
         assert_eq!(back.len(), TABLES_MAX);
-        assert!(back.contains_key(&3) && back.contains_key(&5_000));
+        assert!(back.contains_key(&Oid(3)) && back.contains_key(&Oid(5_000)));
     }
 
     #[test]
     fn what_is_learned_is_owed_until_it_is_stored() {
         let ownership = Ownership::default();
-        ownership.recall(OwnTables::from([(1, table("outbox"))]));
+        ownership.recall(OwnTables::from([(Oid(1), table("outbox"))]));
         let known = ownership.all();
         ownership.settle(&known, known.clone(), OwnTables::new(), lsn(9));
         assert!(!ownership.is_owed(), "known before");
-        ownership.learn(2, Own::PartitionOf(1));
+        ownership.learn(Oid(2), Own::PartitionOf(Oid(1)));
         assert!(ownership.is_owed());
         assert_eq!(stored(&ownership, 5).len(), 2);
         assert!(!ownership.is_owed());
@@ -480,36 +480,41 @@ mod tests {
     #[test]
     fn the_catalog_overrules_what_it_was_asked_about_and_nothing_that_was_learned_meanwhile() {
         let ownership = Ownership::default();
-        ownership.recall(OwnTables::from([(1, table("outbox")), (2, table("old"))]));
+        ownership.recall(OwnTables::from([
+            (Oid(1), table("outbox")),
+            (Oid(2), table("old")),
+        ]));
         let known = ownership.all();
         assert_eq!(stored(&ownership, 5), known);
-        ownership.learn(3, Own::PartitionOf(1));
+        ownership.learn(Oid(3), Own::PartitionOf(Oid(1)));
         assert_eq!(stored(&ownership, 5).len(), 3);
-        let now = OwnTables::from([(1, table("outbox")), (4, table("new"))]);
+        let now = OwnTables::from([(Oid(1), table("outbox")), (Oid(4), table("new"))]);
         ownership.settle(&known, now, OwnTables::new(), lsn(9));
         assert!(ownership.is_owed(), "table 4 is new");
-        let left: Vec<u32> = stored(&ownership, 10).into_keys().collect();
-        assert_eq!(left, [1, 3, 4]);
+        let left: Vec<Oid> = stored(&ownership, 10).into_keys().collect();
+        assert_eq!(left, [Oid(1), Oid(3), Oid(4)]);
     }
 
     #[test]
     fn a_renamed_table_is_warned_of_once_over_all_attempts() {
         let ownership = Ownership::default();
-        let tables = OwnTables::from([(1, table("outbox"))]);
+        let tables = OwnTables::from([(Oid(1), table("outbox"))]);
         ownership.recall(tables.clone());
-        assert!(ownership.warn_of(1));
+        assert!(ownership.warn_of(Oid(1)));
         assert!(ownership.is_owed(), "renamed ones are stored first");
-        assert!(!ownership.warn_of(1));
+        assert!(!ownership.warn_of(Oid(1)));
         ownership.recall(tables);
-        assert!(!ownership.warn_of(1));
+        assert!(!ownership.warn_of(Oid(1)));
     }
 
     #[test]
     fn a_lost_root_is_stored_until_the_offset_has_passed_its_changes() {
         let root = TableName::new("public", "item");
-        let attached = OwnTables::from([(1, table("item")), (2, Own::PartitionOf(1))]);
-        let detached = OwnTables::from([(1, table("item")), (2, table("item_a"))]);
-        let renamed = OwnTables::from([(1, table("other")), (2, Own::PartitionOf(1))]);
+        let attached =
+            OwnTables::from([(Oid(1), table("item")), (Oid(2), Own::PartitionOf(Oid(1)))]);
+        let detached = OwnTables::from([(Oid(1), table("item")), (Oid(2), table("item_a"))]);
+        let renamed =
+            OwnTables::from([(Oid(1), table("other")), (Oid(2), Own::PartitionOf(Oid(1)))]);
         for now in [detached, renamed] {
             let first = Ownership::default();
             first.recall(attached.clone());
@@ -525,7 +530,7 @@ mod tests {
             next.settle(&now, now.clone(), OwnTables::new(), lsn(200));
             assert!(next.encode_roots_for_offset(Lsn::new(199)).is_some());
             assert_eq!(next.encode_roots_for_offset(Lsn::new(200)), None);
-            assert!(next.roots(2).contains(&root));
+            assert!(next.roots(Oid(2)).contains(&root));
         }
         assert_eq!(decode_roots("[1]"), None);
     }
@@ -533,13 +538,13 @@ mod tests {
     #[test]
     fn a_former_table_is_ours_until_its_last_row_is_stored() {
         let ownership = Ownership::default();
-        let own = OwnTables::from([(1, table("outbox"))]);
-        let former = OwnTables::from([(2, Own::PartitionOf(1))]);
+        let own = OwnTables::from([(Oid(1), table("outbox"))]);
+        let former = OwnTables::from([(Oid(2), Own::PartitionOf(Oid(1)))]);
         ownership.settle(&OwnTables::new(), own.clone(), former, lsn(100));
         assert_eq!(stored(&ownership, 99).len(), 2);
-        assert_eq!(ownership.find(2), Some(Own::PartitionOf(1)));
+        assert_eq!(ownership.find(Oid(2)), Some(Own::PartitionOf(Oid(1))));
         assert_eq!(stored(&ownership, 100), own);
-        assert_eq!(ownership.find(2), None);
-        assert!(ownership.has_departed(2) && !ownership.has_departed(1));
+        assert_eq!(ownership.find(Oid(2)), None);
+        assert!(ownership.has_departed(Oid(2)) && !ownership.has_departed(Oid(1)));
     }
 }

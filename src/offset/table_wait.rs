@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::others::ReadScope;
 use super::{Metadata, Offset, OffsetStore, codec};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 
 /// The state of the database when a connector was registered, or began to wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +18,7 @@ pub(crate) struct TableWait {
     /// The patterns of the include and exclude lists for schemas, then of those for tables.
     pub(crate) lists: [Vec<String>; 4],
     /// The highest OID of any table in the database; 0 if it had none.
-    pub(crate) newest_oid: u32,
+    pub(crate) newest_oid: Oid,
     /// The lists matched a table already. The connector then does not wait, and only newer tables get a snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) had_tables: bool,
@@ -32,13 +33,13 @@ pub(crate) struct EarlySlot {
     /// 0 until the slot exists.
     pub(crate) lsn: u64,
     /// The highest OID of any table at that moment.
-    pub(crate) newest_oid: u32,
+    pub(crate) newest_oid: Oid,
 }
 
 impl TableWait {
     /// Whether the `selected` tables are what the connector has waited for, as of `now`. They are not if
     /// the operator has instead corrected the configuration, so that it selects tables that are older.
-    pub(crate) fn is_for(&self, now: &Self, selected: &[u32]) -> bool {
+    pub(crate) fn is_for(&self, now: &Self, selected: &[Oid]) -> bool {
         !self.had_tables
             && self.has_database_of(now)
             && (self.lists == now.lists || selected.iter().any(|oid| *oid > self.newest_oid))
@@ -120,7 +121,7 @@ mod tests {
             system_id: system_id.to_owned(),
             database: database.to_owned(),
             lists: [vec![], vec![], vec![table.to_owned()], vec![]],
-            newest_oid: 100,
+            newest_oid: Oid(100),
             had_tables: false,
             early_slot: None,
         }
@@ -130,13 +131,13 @@ mod tests {
     fn a_corrected_configuration_does_not_make_old_rows_new() {
         let stored = wait("7", "shop", "a");
         for (now, selected, expected) in [
-            (wait("7", "shop", "a"), &[101][..], true),
+            (wait("7", "shop", "a"), &[Oid(101)][..], true),
             // An older table was renamed.
-            (wait("7", "shop", "a"), &[99], true),
-            (wait("7", "shop", "b"), &[99, 101], true),
-            (wait("7", "shop", "b"), &[100], false),
-            (wait("7", "other", "a"), &[101], false),
-            (wait("8", "shop", "a"), &[101], false),
+            (wait("7", "shop", "a"), &[Oid(99)], true),
+            (wait("7", "shop", "b"), &[Oid(99), Oid(101)], true),
+            (wait("7", "shop", "b"), &[Oid(100)], false),
+            (wait("7", "other", "a"), &[Oid(101)], false),
+            (wait("8", "shop", "a"), &[Oid(101)], false),
         ] {
             assert_eq!(stored.is_for(&now, selected), expected, "{now:?}");
         }

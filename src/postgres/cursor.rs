@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use crate::common::table::Oid;
+
 /// Bytes that do not follow the protocol. Carries where and what was expected, never the bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} at byte {offset}")]
@@ -70,6 +72,10 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn u32(&mut self, expected: &'static str) -> Result<u32, Malformed> {
         self.array(expected).map(u32::from_be_bytes)
+    }
+
+    pub(crate) fn oid(&mut self, expected: &'static str) -> Result<Oid, Malformed> {
+        self.u32(expected).map(Oid)
     }
 
     pub(crate) fn i32(&mut self, expected: &'static str) -> Result<i32, Malformed> {

@@ -14,6 +14,7 @@ use tracing::debug;
 use super::{Session, array, is_refusal, literal, sqlstate};
 use crate::common::error::Failure;
 use crate::common::log::progress;
+use crate::common::table::Oid;
 
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -70,7 +71,7 @@ pub(crate) fn is_unknown_table(failure: &Failure) -> bool {
 /// Whether reading one of these tables would wait for a lock.
 pub(crate) async fn is_any_locked(
     session: &Session,
-    tables: impl Iterator<Item = u32>,
+    tables: impl Iterator<Item = Oid>,
 ) -> Result<bool, Failure> {
     let sql = format!("{} LIMIT 1", exclusive_locks(tables));
     let locks = session.rows("look for locked tables", &sql).await?;
@@ -79,7 +80,7 @@ pub(crate) async fn is_any_locked(
 
 /// A query for the pids of the sessions that hold or await an exclusive lock on one of these tables, on a partition
 /// or child, or on an index. The query itself takes none of those locks.
-pub(crate) fn exclusive_locks(tables: impl Iterator<Item = u32>) -> String {
+pub(crate) fn exclusive_locks(tables: impl Iterator<Item = Oid>) -> String {
     let oids: Vec<String> = tables.map(|oid| oid.to_string()).collect();
     format!(
         "WITH RECURSIVE tree (oid) AS (SELECT unnest('{{{}}}'::oid[]) \

@@ -3,6 +3,7 @@
 
 use super::cursor::{Cursor, Malformed};
 use super::row::{Column, Span};
+use crate::common::table::Oid;
 
 /// Microseconds between the Unix epoch and Postgres' own, 2000-01-01.
 const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;
@@ -131,7 +132,7 @@ pub(crate) fn parse_row_description(body: &[u8]) -> Result<Vec<Column>, Malforme
 }
 
 /// The same, each with the OID of the table that it comes from unchanged, or 0.
-pub(crate) fn parse_described_columns(body: &[u8]) -> Result<Vec<(Column, u32)>, Malformed> {
+pub(crate) fn parse_described_columns(body: &[u8]) -> Result<Vec<(Column, Oid)>, Malformed> {
     let mut cursor = Cursor::new(body);
     let count = cursor.u16("the number of columns")? as usize;
     // A column takes at least 19 bytes: an empty name and 18 bytes of numbers.
@@ -141,9 +142,9 @@ pub(crate) fn parse_described_columns(body: &[u8]) -> Result<Vec<(Column, u32)>,
     let mut columns = Vec::with_capacity(count);
     for _ in 0..count {
         let name = cursor.text("the name of a column")?.to_owned();
-        let table = cursor.u32("the table of a column")?;
+        let table = cursor.oid("the table of a column")?;
         cursor.take(2, "the number of a column")?;
-        let type_oid = cursor.u32("the type of a column")?;
+        let type_oid = cursor.oid("the type of a column")?;
         cursor.take(2, "the size of a column")?;
         let type_modifier = cursor.i32("the type modifier of a column")?;
         cursor.take(2, "the format of a column")?;
@@ -261,7 +262,10 @@ mod tests {
         let body = b"\0\x01id\0\0\0\x40\0\0\x01\0\0\x0b\x86\0\x10\xff\xff\xff\xff\0\0";
         let columns = parse_row_description(body).unwrap();
         assert_eq!(columns[0].name, "id");
-        assert_eq!((columns[0].type_oid, columns[0].type_modifier), (2950, -1));
+        assert_eq!(
+            (columns[0].type_oid, columns[0].type_modifier),
+            (Oid(2950), -1)
+        );
         assert!(parse_row_description(b"\xff\xff").is_err());
     }
 

@@ -1,5 +1,7 @@
 //! Rows as Postgres sends them: text, in the buffer they arrived in.
 
+use crate::common::table::Oid;
+
 /// A column as the stream describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Column {
@@ -8,7 +10,7 @@ pub(crate) struct Column {
     /// Part of the replica identity key.
     pub(crate) key: bool,
     /// Type oid.
-    pub(crate) type_oid: u32,
+    pub(crate) type_oid: Oid,
     /// Type modifier; -1 when the type has none.
     pub(crate) type_modifier: i32,
 }

@@ -4,7 +4,7 @@ use super::new_topic::new_topic_settings;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{SourceConnector, table_expression};
 use crate::postgres::identifier;
 use crate::records::{KeyFlaw, RecordKey, SharedTopic, TopicOwners, fixed_change_topic};
@@ -20,7 +20,7 @@ const PAGE: &str = "docs/change-events-tables.md#rejected-keys";
 pub(super) struct JudgedTables {
     pub(super) refusals: Vec<Failure>,
     /// The OID and name of each table under whose name rows are sent, ordered by OID.
-    pub(super) senders: Vec<(u32, TableName)>,
+    pub(super) senders: Vec<(Oid, TableName)>,
     pub(super) owners: TopicOwners,
 }
 
@@ -251,7 +251,7 @@ pub(super) fn with_new_topic<'t>(
 }
 
 /// For the table with this `oid` and `name`, which is not the topic's owner.
-pub(super) fn topic_refusal(oid: u32, name: &TableName, shared: &SharedTopic) -> Failure {
+pub(super) fn topic_refusal(oid: Oid, name: &TableName, shared: &SharedTopic) -> Failure {
     // A prefix also helps if the topic's name was cut.
     let rename = format!(
         "ALTER TABLE {} RENAME TO {}",

@@ -14,6 +14,7 @@ use crate::common::check_result::Outcome;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::records::{
@@ -50,7 +51,7 @@ pub(crate) async fn find_surprises(
     catalog: Catalog<'_>,
     connector: &SourceConnector,
     selected: &SelectedTables<'_>,
-    storage: &HashMap<u32, Storage>,
+    storage: &HashMap<Oid, Storage>,
 ) -> Result<Vec<(LogCode, Outcome)>, Failure> {
     let publications = catalog.publications(None).await?;
     let SelectedTables {
@@ -137,7 +138,7 @@ pub(crate) fn change_senders<'t>(
 fn has_full_identity_only_above(
     connector: &SourceConnector,
     senders: &[&Table],
-    full: &BTreeSet<u32>,
+    full: &BTreeSet<Oid>,
 ) -> bool {
     let mut leaves = senders.iter().flat_map(|it| it.published_as(false));
     (connector.routing.update_events || connector.routing.delete_events)
@@ -174,7 +175,7 @@ pub(crate) fn omittable_columns<'c>(
     connector: &SourceConnector,
     table: &Table,
     columns: &'c ChangeColumns,
-    storage: &HashMap<u32, Storage>,
+    storage: &HashMap<Oid, Storage>,
 ) -> Vec<&'c (String, UnchangedToast)> {
     if !connector.routing.update_events {
         return Vec::new();
@@ -199,7 +200,7 @@ fn surprises<'c>(
     connector: &SourceConnector,
     table: &Table,
     columns: &'c ChangeColumns,
-    storage: &HashMap<u32, Storage>,
+    storage: &HashMap<Oid, Storage>,
     keeps_rows: bool,
 ) -> Vec<(Surprise, Vec<&'c str>)> {
     let parts = table.published_as(false);

@@ -13,6 +13,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
@@ -108,7 +109,7 @@ pub(super) struct UnseenColumns {
     /// The result of the start's [`TypeReview`].
     pub(super) all_types: Option<AllTypes>,
     /// By the OID of a table, the WAL position before which its changes stop the connector, and the columns to name.
-    watched: HashMap<u32, (u64, Vec<String>)>,
+    watched: HashMap<Oid, (u64, Vec<String>)>,
 }
 
 impl UnseenColumns {
@@ -163,7 +164,7 @@ impl UnseenColumns {
     pub(super) fn verify_chunks(
         &self,
         connector: &SourceConnector,
-        oid: u32,
+        oid: Oid,
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<(), Failure> {

@@ -13,6 +13,7 @@ use super::transform::{ChainState, Raw, RawContent, Routed};
 use super::types::ValueSource;
 use super::{Dropped, Poison, RecordBuilder, computed, router_of, transform};
 use crate::common::lsn::{CommitInfo, Lsn};
+use crate::common::table::Oid;
 use crate::config::{InvalidOp, SourceConnector, Transform};
 use crate::postgres::row::{Cell, Tuple};
 use crate::source::row::{Operation, Relation};
@@ -21,7 +22,7 @@ use crate::source::{PublishedUpdates, ResolvedTable};
 /// A table as the stream last described it.
 #[derive(Debug)]
 pub(super) struct BoundTable {
-    pub(super) oid: u32,
+    pub(super) oid: Oid,
     pub(super) table: Table,
     /// For each router of the chain, where its columns are.
     pub(super) roles: Vec<Roles>,

@@ -10,6 +10,7 @@ use super::unlisted::{UnlistedTable, unlisted_tables};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::config::{ColumnMismatch, SourceConnector};
 use crate::source::row::{Relation, TableFacts};
 use crate::source::{ColumnRule, Hiding, ResolvedTable, TableRouting};
@@ -41,7 +42,7 @@ enum Exposure {
     /// No rule removes a column from the record's key.
     InKey,
     /// The include list hides every column of the table with this OID. Accepting the key would publish empty rows.
-    OfTable(UnlistedTable, u32),
+    OfTable(UnlistedTable, Oid),
 }
 
 impl ExposedColumn {
@@ -51,7 +52,7 @@ impl ExposedColumn {
     }
 
     /// Whether a connector that has `published` the tables with these OIDs keeps streaming without the values.
-    pub(crate) fn is_undecided(&self, published: &BTreeSet<u32>) -> bool {
+    pub(crate) fn is_undecided(&self, published: &BTreeSet<Oid>) -> bool {
         match &self.exposure {
             Exposure::OfTable(_, oid) => !published.contains(oid),
             _ => self.is_unfit(),

@@ -401,7 +401,7 @@ fn operation<'a>(kind: &str, old: Option<Tuple<'a>>, new: Option<Tuple<'a>>) -> 
 fn relation(json: &Json) -> (Relation, TableFacts) {
     let int = |json: &Json| i32::try_from(json.as_i64().unwrap()).unwrap();
     let relation = Relation {
-        oid: u32::try_from(json["oid"].as_u64().unwrap()).unwrap(),
+        oid: serde_json::from_value(json["oid"].clone()).unwrap(),
         name: TableName::new(text(&json["schema"]), text(&json["table"])),
         replica_identity: text(&json["identity"]).as_bytes()[0],
         columns: list(&json["columns"])
@@ -409,7 +409,7 @@ fn relation(json: &Json) -> (Relation, TableFacts) {
             .map(|column| Column {
                 name: text(&column[0]).to_owned(),
                 key: column[1].as_bool().unwrap(),
-                type_oid: u32::try_from(column[2].as_u64().unwrap()).unwrap(),
+                type_oid: serde_json::from_value(column[2].clone()).unwrap(),
                 type_modifier: int(&column[3]),
             })
             .collect(),
@@ -437,7 +437,7 @@ fn relation(json: &Json) -> (Relation, TableFacts) {
 
 fn pg_type(json: &Json) -> PgType {
     PgType {
-        oid: u32::try_from(json[0].as_u64().unwrap()).unwrap(),
+        oid: serde_json::from_value(json[0].clone()).unwrap(),
         schema: text(&json[1]).to_owned(),
         name: text(&json[2]).to_owned(),
         kind: match text(&json[3]) {

@@ -93,6 +93,7 @@ use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::{FastMap, Record};
+use crate::common::table::Oid;
 use crate::config::{FailureMode, InvalidOp, RecordTime, SourceConnector};
 use crate::source::row::{Change, LogicalMessage, Operation, Relation, TableFacts};
 use crate::source::{ResolvedTable, RuleNames};
@@ -108,7 +109,7 @@ pub(crate) struct RecordBuilder {
     context_schema: Arc<Schema>,
     blocks: Blocks,
     tables: Vec<BoundTable>,
-    by_oid: FastMap<u32, usize>,
+    by_oid: FastMap<Oid, usize>,
     /// The computed columns of the last sliced row, which its record borrows.
     rendered: Rendered,
     notices: Notices,
@@ -593,7 +594,7 @@ impl RecordBuilder {
     /// may not.
     pub(crate) fn shown<'a>(
         &'a self,
-        oid: u32,
+        oid: Oid,
         index: usize,
         text: &'a [u8],
     ) -> Option<Cow<'a, [u8]>> {
@@ -639,8 +640,8 @@ pub(crate) fn message_topic(connector: &SourceConnector) -> String {
 
 fn described<'a>(
     tables: &'a [BoundTable],
-    by_oid: &FastMap<u32, usize>,
-    oid: u32,
+    by_oid: &FastMap<Oid, usize>,
+    oid: Oid,
 ) -> Option<&'a BoundTable> {
     match tables {
         [only] if only.oid == oid => Some(only),

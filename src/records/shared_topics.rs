@@ -4,12 +4,12 @@
 use std::collections::HashMap;
 
 use super::{names, publishes_changes, raw_topic, transform};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{ChangeTransform, SourceConnector, TransformKind};
 
 /// For each topic name before the transforms, the OID and name of the first table that has it.
 #[derive(Default)]
-pub(crate) struct TopicOwners(HashMap<String, (u32, TableName)>);
+pub(crate) struct TopicOwners(HashMap<String, (Oid, TableName)>);
 
 /// A topic that another table has already.
 pub(crate) struct SharedTopic {
@@ -22,7 +22,7 @@ impl TopicOwners {
     pub(crate) fn claim(
         &mut self,
         connector: &SourceConnector,
-        oid: u32,
+        oid: Oid,
         name: &TableName,
     ) -> Option<SharedTopic> {
         if !publishes_changes(connector, name) {
@@ -109,6 +109,7 @@ mod tests {
         });
         let mut owners = TopicOwners::default();
         (1..)
+            .map(Oid)
             .zip(&tables)
             .filter_map(|(oid, name)| Some(owners.claim(&connector, oid, name)?.problem(name)))
             .collect()

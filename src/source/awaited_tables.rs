@@ -9,6 +9,7 @@ use super::change_events::publication::{replaces_all_tables, selects_every_table
 use super::publication::may_be_empty;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::{Autocreate, SnapshotMode, SourceConnector};
 use crate::offset::{EarlySlot, TableWait};
 use crate::postgres::{LockTimeout, ServerIdentity, Session, is_refusal};
@@ -133,7 +134,7 @@ async fn read_state(
     session: &Session,
     connector: &SourceConnector,
     server: &ServerIdentity,
-) -> Result<(TableWait, Vec<u32>), Failure> {
+) -> Result<(TableWait, Vec<Oid>), Failure> {
     let tables = Catalog::new(session).all_tables().await?;
     let filter = &connector.tables;
     let lists = [
@@ -147,7 +148,11 @@ async fn read_state(
         system_id: server.system_id.clone(),
         database: server.database.clone(),
         lists: lists.map(|list| list.iter().map(|it| it.as_str().to_owned()).collect()),
-        newest_oid: tables.iter().map(|table| table.oid).max().unwrap_or(0),
+        newest_oid: tables
+            .iter()
+            .map(|table| table.oid)
+            .max()
+            .unwrap_or_default(),
         had_tables: !selected.is_empty(),
         early_slot: None,
     };

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use super::catalog::{Catalog, Publication, Table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{Renamed, SourceConnector, TableFilter, TransformKind};
 use crate::offset::{Own, OwnTables};
 use crate::postgres::Session;
@@ -54,7 +54,7 @@ impl Inventory {
         catalog: Catalog<'_>,
         connector: &SourceConnector,
         known: &OwnTables,
-    ) -> Result<(Self, BTreeSet<u32>, Lsn), Failure> {
+    ) -> Result<(Self, BTreeSet<Oid>, Lsn), Failure> {
         let mut tables = catalog.all_tables().await?;
         tables.retain(|table| !table.is_unpublishable);
         let mut publication = catalog.publication_of(connector).await?;
@@ -91,7 +91,7 @@ fn take_inventory(
 ) -> Inventory {
     // A root counts as published if a partition is.
     let included = catalog.iter().filter(|table| publication.includes(table));
-    let sent: HashSet<&u32> = included
+    let sent: HashSet<&Oid> = included
         .flat_map(|table| table.ancestors.iter().chain([&table.oid]))
         .collect();
     let mut tables = HashMap::new();
@@ -129,7 +129,7 @@ fn take_inventory(
             own.insert(table.oid, Own::PartitionOf(*parent));
         }
     }
-    let waits = |(oid, was): &(&u32, &Own)| match was {
+    let waits = |(oid, was): &(&Oid, &Own)| match was {
         _ if own.contains_key(oid) => false,
         Own::Table(_) => !given_up.contains_key(*oid),
         Own::PartitionOf(root) => filter.partitions && !given_up.contains_key(root),
@@ -150,7 +150,7 @@ mod tests {
     use crate::config::{NameFilter, Pattern};
     use crate::source::catalog::tests::publication;
 
-    const OUTBOX: u32 = 10;
+    const OUTBOX: Oid = Oid(10);
 
     fn filter(include: &[&str], exclude: &[&str]) -> TableFilter {
         let patterns = |names: &[&str]| {
@@ -175,7 +175,7 @@ mod tests {
         Own::Table(name(table))
     }
 
-    fn table(oid: u32, table: &str, ancestors: &[u32]) -> Table {
+    fn table(oid: Oid, table: &str, ancestors: &[Oid]) -> Table {
         Table {
             oid,
             name: name(table),
@@ -186,7 +186,7 @@ mod tests {
 
     /// With everything published.
     fn inventory(filter: &TableFilter, known: &OwnTables, catalog: &[Table]) -> Inventory {
-        let published = publication(catalog.iter().map(|table| table.oid));
+        let published = publication(catalog.iter().map(|table| table.oid.0));
         take_inventory(filter, known, catalog, &published)
     }
 
@@ -199,7 +199,10 @@ mod tests {
         let found = inventory(
             &filter(&["outbox"], &[]),
             &known(),
-            &[table(OUTBOX, "outbox_v2", &[]), table(11, "orders", &[])],
+            &[
+                table(OUTBOX, "outbox_v2", &[]),
+                table(Oid(11), "orders", &[]),
+            ],
         );
         assert_eq!(found.own, known());
         assert_eq!(found.renamed.len(), 1);
@@ -221,10 +224,10 @@ mod tests {
     #[test]
     fn a_table_that_left_the_file_is_somebody_elses_with_its_partitions() {
         let mut known = known();
-        known.insert(12, Own::PartitionOf(OUTBOX));
-        let here = [table(OUTBOX, "outbox", &[]), table(11, "orders", &[])];
+        known.insert(Oid(12), Own::PartitionOf(OUTBOX));
+        let here = [table(OUTBOX, "outbox", &[]), table(Oid(11), "orders", &[])];
         let found = inventory(&filter(&["orders"], &[]), &known, &here);
-        assert_eq!(found.own, OwnTables::from([(11, own("orders"))]));
+        assert_eq!(found.own, OwnTables::from([(Oid(11), own("orders"))]));
         assert_eq!(found.former, OwnTables::new());
         assert_eq!(found.given_up, [name("outbox")]);
     }
@@ -243,12 +246,15 @@ mod tests {
     #[test]
     fn a_new_table_under_the_old_name_is_ours_beside_the_old_one() {
         let filter = filter(&["outbox"], &[]);
-        let renamed = [table(OUTBOX, "outbox_old", &[]), table(20, "outbox", &[])];
+        let renamed = [
+            table(OUTBOX, "outbox_old", &[]),
+            table(Oid(20), "outbox", &[]),
+        ];
         let found = inventory(&filter, &known(), &renamed);
         assert_eq!(found.own.len(), 2);
         assert_eq!(found.renamed.len(), 1);
         let dropped = inventory(&filter, &known(), &renamed[1..]);
-        assert_eq!(dropped.own, OwnTables::from([(20, own("outbox"))]));
+        assert_eq!(dropped.own, OwnTables::from([(Oid(20), own("outbox"))]));
         assert_eq!(dropped.former, known());
     }
 
@@ -257,28 +263,31 @@ mod tests {
         let filter = filter(&["outbox"], &[]);
         let mut known = known();
         known.extend([
-            (11, Own::PartitionOf(OUTBOX)),
-            (12, Own::PartitionOf(OUTBOX)),
+            (Oid(11), Own::PartitionOf(OUTBOX)),
+            (Oid(12), Own::PartitionOf(OUTBOX)),
         ]);
         let here = [
             table(OUTBOX, "renamed", &[]),
-            table(11, "leaf", &[]),
-            table(13, "new_leaf", &[OUTBOX]),
-            table(14, "leaf_of_another", &[15]),
+            table(Oid(11), "leaf", &[]),
+            table(Oid(13), "new_leaf", &[OUTBOX]),
+            table(Oid(14), "leaf_of_another", &[Oid(15)]),
         ];
         // The root is sent when only its partitions are named.
         let published = publication([13, 14]);
         let found = take_inventory(&filter, &known, &here, &published);
         let mut own_now = self::known();
-        own_now.insert(13, Own::PartitionOf(OUTBOX));
+        own_now.insert(Oid(13), Own::PartitionOf(OUTBOX));
         assert_eq!(found.own, own_now);
-        let former: Vec<u32> = found.former.into_keys().collect();
-        assert_eq!(former, [11, 12], "detached and dropped");
+        let former: Vec<Oid> = found.former.into_keys().collect();
+        assert_eq!(former, [Oid(11), Oid(12)], "detached and dropped");
     }
 
     #[test]
     fn what_was_never_ours_stays_foreign() {
-        let here = [table(30, "outbox_of_another", &[]), table(31, "x", &[30])];
+        let here = [
+            table(Oid(30), "outbox_of_another", &[]),
+            table(Oid(31), "x", &[Oid(30)]),
+        ];
         let found = inventory(&filter(&["outbox"], &[]), &OwnTables::new(), &here);
         assert_eq!((found.own, found.former), Default::default());
     }

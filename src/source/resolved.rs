@@ -11,7 +11,7 @@ use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream::facts::StreamFacts;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{ColumnRules, Pattern, SourceConnector, TableFilter};
 use crate::offset::{Own, Ownership};
 use crate::postgres::Session;
@@ -25,7 +25,7 @@ pub(crate) struct ResolvedTable {
     pub(crate) unsent: Vec<UnsentColumn>,
     /// The name and type OID of each column that the table has now. Empty if the table is gone, or if queries
     /// do not see its migration yet.
-    pub(crate) catalog_columns: Vec<(String, u32)>,
+    pub(crate) catalog_columns: Vec<(String, Oid)>,
     /// The `attnum` and name of those columns, without the generated ones that the relation lacks.
     pub(crate) numbered_columns: Vec<(i16, String)>,
     /// The `schema.table` names under which the rules have matched: its own, and then those of its roots.

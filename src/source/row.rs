@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::stream::facts::StreamFacts;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::FullXid;
 use crate::postgres::row::{Cell, Column, Tuple};
 
@@ -15,7 +15,7 @@ use crate::postgres::row::{Cell, Column, Tuple};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Relation {
     /// Postgres' oid of the table.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) name: TableName,
     /// Replica identity: `d`, `n`, `f` or `i`.
     pub(crate) replica_identity: u8,
@@ -49,7 +49,7 @@ pub(crate) struct ColumnFacts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PgType {
     /// Oid.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// Schema, `pg_catalog` for built-in types.
     pub(crate) schema: String,
     /// Name as in `pg_type.typname`.

@@ -7,6 +7,7 @@ use super::resolved::{ResolvedTable, RuleNames, expected_relation};
 use super::row::Relation;
 use super::{Hiding, RouteTable, TableRouting};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::{Autocreate, SourceConnector};
 
 pub(crate) struct SelectedTables<'c> {
@@ -45,7 +46,7 @@ impl<'c> SelectedTables<'c> {
         })
     }
 
-    pub(crate) fn oids_with_partitions(&self) -> Vec<u32> {
+    pub(crate) fn oids_with_partitions(&self) -> Vec<Oid> {
         self.tables
             .iter()
             .flat_map(Table::with_partitions)

@@ -1,6 +1,7 @@
 use super::*;
 use crate::common::error::Class;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::common::xid::FullXid;
 use crate::config::{OffsetMismatch, SnapshotMode, WorkerPairs, source_from_pairs};
 use crate::offset::fixture::TestOffset;
@@ -407,7 +408,7 @@ impl Case<'_> {
         let mut horizon = Horizon::default();
         if self.past.incident == Incident::LateTable {
             horizon.late.push(LateJoin {
-                oid: 1,
+                oid: Oid(1),
                 table: "public.t".to_owned(),
                 noticed_ms: 0,
                 witness: None,

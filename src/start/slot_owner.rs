@@ -351,20 +351,20 @@ fn drop_step(instruction: &str, slot: &str) -> Step {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::table::TableName;
+    use crate::common::table::{Oid, TableName};
 
     #[test]
     fn renamed_and_recreated_tables_are_shared() {
         let table = |name: &str| Own::Table(TableName::new("s", name));
         let other = OwnTables::from([
-            (1, table("before")),
-            (2, table("recreated")),
-            (3, table("dropped")),
+            (Oid(1), table("before")),
+            (Oid(2), table("recreated")),
+            (Oid(3), table("dropped")),
         ]);
         let own = OwnTables::from([
-            (1, table("renamed")),
-            (4, table("recreated")),
-            (5, table("unrelated")),
+            (Oid(1), table("renamed")),
+            (Oid(4), table("recreated")),
+            (Oid(5), table("unrelated")),
         ]);
         let expected = ["s.recreated", "s.renamed"].map(str::to_owned);
         assert_eq!(shared_tables(&own, &other), BTreeSet::from(expected));

@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use crate::common::lsn::{CommitInfo, Lsn};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::records::{Conversion, Item, RecordBuilder};
@@ -35,7 +35,7 @@ impl OutboxColumn {
         Column {
             name: self.name.to_owned(),
             key: self.name == "id",
-            type_oid: self.type_oid,
+            type_oid: Oid(self.type_oid),
             type_modifier: self.type_modifier,
         }
     }
@@ -48,7 +48,7 @@ impl OutboxColumn {
         };
         ColumnFacts {
             pg_type: Arc::new(PgType {
-                oid: self.type_oid,
+                oid: Oid(self.type_oid),
                 schema: schema.to_owned(),
                 name: self.type_name.to_owned(),
                 kind: PgTypeKind::Base,
@@ -77,7 +77,7 @@ impl OutboxRouter {
         let connector = source_from_pairs("test", pairs, &WorkerPairs(vec![brokers]))
             .expect("the properties are valid");
         let relation = Arc::new(Relation {
-            oid: FIRST_NORMAL_OID,
+            oid: Oid(FIRST_NORMAL_OID),
             name: TableName::new("public", "outbox"),
             replica_identity: b'd',
             columns: columns.iter().map(OutboxColumn::in_stream).collect(),

@@ -4,7 +4,7 @@ use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::shell;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::postgres::{Session, identifier, literal};
 use crate::publish::check::repetition::without_repeated_steps;
@@ -14,8 +14,8 @@ use crate::source::{
 };
 use crate::verify::outbox::requirements;
 
-const TIMESTAMP: u32 = 1114;
-const TIMESTAMPTZ: u32 = 1184;
+const TIMESTAMP: Oid = Oid(1114);
+const TIMESTAMPTZ: Oid = Oid(1184);
 /// A row of this age should have met a cleanup.
 const OLD_DAYS: f64 = 7.0;
 /// The same if partitions are dropped, which leaves no trace. Also the longest pause of a cleanup job.

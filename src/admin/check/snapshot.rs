@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::postgres::Session;
 use crate::publish::load_obstacle;
@@ -26,8 +27,8 @@ const MEGABYTE: u64 = 1024 * 1024;
 /// The OIDs of the tables and partitions that the initial snapshot reads.
 #[derive(Default)]
 struct SnapshotTables {
-    by_either_method: Vec<u32>,
-    only_in_transaction: Vec<u32>,
+    by_either_method: Vec<Oid>,
+    only_in_transaction: Vec<Oid>,
 }
 
 impl SnapshotTables {
@@ -52,7 +53,7 @@ pub(super) async fn check_snapshot_size(
     session: &Session,
     connector: &SourceConnector,
     selected: &SelectedTables<'_>,
-    storage: &HashMap<u32, Storage>,
+    storage: &HashMap<Oid, Storage>,
     checks: &mut Checks,
 ) -> Result<(), Failure> {
     if !snapshots_and_streams(session, connector).await? {

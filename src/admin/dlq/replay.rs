@@ -19,6 +19,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::{Now, wall_clock_ms};
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::deadletter::{
     Action, Audit, Body, ErrorStage, FoundLetter, Letter, Log, News, RowOperation, Tail,
@@ -76,7 +77,7 @@ pub(super) struct Replay<'c> {
     record_builder: RecordBuilder,
     resolver: Resolver,
     /// Tables as they were last described to the router, and whether a NULL payload was then in doubt.
-    bound: HashMap<u32, (Arc<Relation>, bool)>,
+    bound: HashMap<Oid, (Arc<Relation>, bool)>,
     audits: Auditor,
     by_aggregate: bool,
     /// Published, and not yet noted.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::common::decoding::{Decoded, NOT_UTF8};
+use crate::common::table::Oid;
 
 /// The keys of a request are stored in each offset until they are read, so these two limit its size.
 pub(crate) const MAX_REQUEST_KEYS: usize = 1_000;
@@ -46,7 +47,7 @@ pub(crate) struct NamedKeys {
 /// The named keys that are read from one table or partition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct KeyGroup {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) keys: BTreeSet<Key>,
 }
 

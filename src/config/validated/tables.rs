@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::ColumnMismatch;
 use crate::config::syntax::java;
 use crate::config::syntax::java::RegexError;
@@ -123,7 +123,7 @@ pub(crate) struct TableFilter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Renamed {
     /// Its oid.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// What the file calls it.
     pub(crate) before: TableName,
     /// Its name in the catalog.

@@ -27,6 +27,7 @@ use self::poison::PoisonRows;
 use super::{Prediction, Router};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::config::{KafkaProperties, SourceConnector};
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
@@ -42,8 +43,8 @@ const ROWS: usize = 200;
 const RECORDS_PER_TOPIC: usize = 2000;
 /// Besides those of the sampled rows. More topics share the same number of records.
 const MAX_TOPICS: usize = 20;
-const BYTEA: u32 = 17;
-const TIME_TYPES: [u32; 3] = [1082, 1114, 1184];
+const BYTEA: Oid = Oid(17);
+const TIME_TYPES: [Oid; 3] = [Oid(1082), Oid(1114), Oid(1184)];
 
 /// Which rows the relay has sent, as SQL conditions.
 #[derive(Debug, Clone)]

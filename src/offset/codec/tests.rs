@@ -3,7 +3,7 @@ use serde_json::json;
 
 use super::*;
 use crate::common::lsn::{CommitInfo, Lsn};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::offset::{OffsetIdentity, OffsetState, Own, SnapshotState};
 
 fn lsn(raw: u64) -> Lsn {
@@ -295,7 +295,7 @@ proptest! {
                 identity: Some(identity.clone()),
                 ..OffsetState::default()
             };
-            state.ownership.learn(16_403, Own::Table(TableName::new("größe", "\"a.b")));
+            state.ownership.learn(Oid(16_403), Own::Table(TableName::new("größe", "\"a.b")));
             let text = Value::Object(state.encode(at, None).into_members()).to_string();
             let offset = read(&text);
             prop_assert_eq!(offset.position, Some(at));

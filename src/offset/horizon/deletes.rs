@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Horizon, XminSample};
+use crate::common::table::Oid;
 
 /// The most tables for which the stored offset counts deletes that no cleanup job has recorded.
 /// With more, the offset keeps its older statistics.
@@ -20,7 +21,7 @@ pub(crate) struct DeleteStatistics {
     /// The number of deleted rows in all those tables.
     pub(crate) total: u64,
     /// By table OID: the deleted rows less those that the cleanup has recorded, unless that is 0.
-    pub(crate) unexplained: BTreeMap<u32, i64>,
+    pub(crate) unexplained: BTreeMap<Oid, i64>,
 }
 
 /// Postgres statistics of deletes from outbox tables. All counted deletes that no cleanup has
@@ -43,7 +44,7 @@ impl EarlierDeletes {
 }
 
 impl DeleteStatistics {
-    pub(crate) fn unexplained_of(&self, table: u32) -> i64 {
+    pub(crate) fn unexplained_of(&self, table: Oid) -> i64 {
         self.unexplained.get(&table).copied().unwrap_or(0)
     }
 
@@ -145,7 +146,7 @@ mod tests {
         DeleteStatistics {
             reset_us,
             total,
-            unexplained: [(7, total.cast_signed() - recorded)].into(),
+            unexplained: [(Oid(7), total.cast_signed() - recorded)].into(),
         }
     }
 
@@ -207,11 +208,11 @@ mod tests {
             let statistics = DeleteStatistics {
                 reset_us,
                 total,
-                unexplained: [(7, unexplained)].into(),
+                unexplained: [(Oid(7), unexplained)].into(),
             };
             horizon.add_deletes(sample.lsn.as_u64(), statistics);
             assert_eq!(Horizon::decode(&horizon.encode()).as_ref(), Some(&horizon));
-            let count = |at| Some(horizon.deletes_before(at)?.unexplained_of(7));
+            let count = |at| Some(horizon.deletes_before(at)?.unexplained_of(Oid(7)));
             (count(at_second(second - 1).0), count(sample))
         };
         assert_eq!(add(1, 1, 10, 2), (None, Some(2)));

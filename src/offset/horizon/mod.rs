@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid, XidTime};
 pub(crate) use checkpoints::Checkpoint;
 pub(crate) use deletes::DeleteStatistics;
@@ -105,7 +106,7 @@ pub(crate) enum RowScope {
 pub(crate) struct LateJoin {
     /// The OID of the table that was added to the publication, which may be a partition or child of
     /// the outbox table.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// The outbox table, as `schema.table`.
     pub(crate) table: String,
     pub(crate) noticed_ms: i64,
@@ -172,7 +173,7 @@ pub(crate) struct Horizon {
     pub(crate) open_cause: Option<OutboxLoss>,
     /// The OIDs of the catalog rows that published tables late, if an operator has accepted their losses. A start
     /// would report those tables again until the slot's `catalog_xmin` has passed them.
-    pub(crate) dismissed_late: Vec<u32>,
+    pub(crate) dismissed_late: Vec<Oid>,
     /// Checksums of the connector's routing, which are stored even while background verification is off.
     pub(crate) routing: Option<StoredRouting>,
     pub(crate) recovering: Option<RecoveryMark>,
@@ -374,7 +375,7 @@ mod tests {
         unpublished.held.insert("t".to_owned(), sample);
         let mut late = delivered.clone();
         late.late.push(LateJoin {
-            oid: 1,
+            oid: Oid(1),
             table: "t".to_owned(),
             noticed_ms: 0,
             witness: None,

@@ -1,5 +1,6 @@
 //! The possible loss that an offset remembers.
 
+use crate::common::table::Oid;
 use crate::common::xid::XidTime;
 
 /// An incident that may have kept outbox events from reaching Kafka, or removed them from Kafka.
@@ -21,7 +22,7 @@ pub(crate) struct OutboxLoss {
     /// The `schema.table` of some of the tables that the publication has lacked.
     pub(crate) tables: Vec<String>,
     /// Some of the tables that a comparison must cover. Offsets of 0.8.0 or earlier have none.
-    pub(crate) oids: Vec<u32>,
+    pub(crate) oids: Vec<Oid>,
     /// The possible loss affects no row that was committed before this point.
     pub(crate) since: XidTime,
 }

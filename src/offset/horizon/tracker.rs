@@ -269,6 +269,7 @@ mod tests {
     use super::super::tests::at_second;
     use super::super::{ROWS_DELETED, UnverifiedPeriod};
     use super::*;
+    use crate::common::table::Oid;
 
     #[test]
     fn vanished_rows_outlast_the_position_for_a_month_unless_only_the_first_run_lacked_them() {
@@ -276,7 +277,7 @@ mod tests {
             let tracker = HorizonTracker::default();
             let mut position = VerifiedPosition::default();
             tracker.begin_verifying(position.clone());
-            position.members = vec![1];
+            position.members = vec![Oid(1)];
             for second in 1..=runs {
                 let period = UnverifiedPeriod {
                     until_ms: at_second(second).0.time_ms,

@@ -10,6 +10,7 @@ use super::followed_topic::{FollowedTopic, TOPICS_STORED, shrink_to_store};
 use super::log_history::LogHistory;
 use super::xid_ranges::XidRanges;
 use super::{RowScope, thin};
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 
 /// How many outbox rows background verification remembers in order to detect a restore of the
@@ -50,7 +51,7 @@ pub(crate) struct VerifiedPosition {
     pub(crate) legacy_first_run: Option<XidTime>,
     pub(crate) routing: VerifiedRouting,
     /// The OIDs of the tables, partitions and children that the last run has compared, sorted.
-    pub(crate) members: Vec<u32>,
+    pub(crate) members: Vec<Oid>,
     /// The state of the tables at the last verification run; `None` if nothing is known about the
     /// rows that it finished with.
     pub(crate) baseline: Option<TableBaseline>,

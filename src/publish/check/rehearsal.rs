@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::offset::{OffsetStore, Ownership};
 use crate::postgres::Session;
@@ -63,7 +64,7 @@ impl Rehearsal {
     }
 
     /// The OIDs of the selected tables that a snapshot would leave out.
-    pub(crate) async fn withheld_tables(&self, session: &Session) -> Result<Vec<u32>, Failure> {
+    pub(crate) async fn withheld_tables(&self, session: &Session) -> Result<Vec<Oid>, Failure> {
         let mut oids = detached_partitions(&self.store);
         if self.connector.change_events.is_some() {
             let listing = stored_listing(&self.store);

@@ -27,6 +27,7 @@ use crate::common::control::Control;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
+use crate::common::table::Oid;
 use crate::config::{MigrationStrategy, SourceConnector, Worker};
 use crate::postgres::SessionPermits;
 use crate::publish::context::Context;
@@ -63,14 +64,14 @@ pub(super) struct Comparisons {
     rested_at: Instant,
     max_tables: usize,
     /// The table that was chosen last. The next comparison begins after it, so that no table can starve the others.
-    last_oid: u32,
+    last_oid: Oid,
     /// By OID, how often a table's comparison has failed, and when it may be repeated.
-    retries: BTreeMap<u32, (u32, Instant)>,
+    retries: BTreeMap<Oid, (u32, Instant)>,
     pub(super) repairs: Repairs,
 }
 
 struct Run {
-    oids: BTreeSet<u32>,
+    oids: BTreeSet<Oid>,
     receiver: oneshot::Receiver<Outcome>,
     outcome: Option<Outcome>,
     /// Whether a listing of the catalog began after the outcome had arrived.
@@ -93,7 +94,7 @@ impl Comparisons {
             running: None,
             rested_at: Instant::now(),
             max_tables: MAX_TABLES,
-            last_oid: 0,
+            last_oid: Oid::INVALID,
             retries: BTreeMap::new(),
             repairs: Repairs::default(),
         }
@@ -122,7 +123,7 @@ impl Comparisons {
     }
 
     /// Returns whether the table `oid` gets another try.
-    pub(super) fn retry(&mut self, oid: u32) -> bool {
+    pub(super) fn retry(&mut self, oid: Oid) -> bool {
         let now = Instant::now();
         let (count, retry_at) = self.retries.entry(oid).or_insert((0, now));
         *retry_at = now + QUIET * 2_u32.pow(*count);
@@ -218,9 +219,9 @@ impl IncrementalSnapshots {
     }
 
     /// Returns the tables of the next comparison, and gives up those that cannot get one.
-    fn choose_tables(&mut self, captured: &CapturedTables) -> BTreeSet<u32> {
+    fn choose_tables(&mut self, captured: &CapturedTables) -> BTreeSet<Oid> {
         let max_rows = max_rows(&self.connector);
-        let mut row_counts: HashMap<u32, u64> = HashMap::new();
+        let mut row_counts: HashMap<Oid, u64> = HashMap::new();
         if compares(&self.connector) {
             row_counts.extend(captured.partitioned.iter().map(|root| (root.oid, 0)));
             for table in &captured.tables {
@@ -237,8 +238,8 @@ impl IncrementalSnapshots {
                 }
             }
         }
-        let queued: HashSet<u32> = self.queue.work.jobs.iter().flat_map(Job::oids).collect();
-        let mut awaiting: Vec<u32> = self.queue.known.awaiting_comparison().collect();
+        let queued: HashSet<Oid> = self.queue.work.jobs.iter().flat_map(Job::oids).collect();
+        let mut awaiting: Vec<Oid> = self.queue.known.awaiting_comparison().collect();
         awaiting.sort_by_key(|oid| *oid <= self.comparisons.last_oid);
         let now = Instant::now();
         let mut chosen = BTreeSet::new();
@@ -266,7 +267,7 @@ impl IncrementalSnapshots {
         chosen
     }
 
-    fn start_comparison(&mut self, oids: BTreeSet<u32>) -> Result<(), Failure> {
+    fn start_comparison(&mut self, oids: BTreeSet<Oid>) -> Result<(), Failure> {
         for oid in self.queue.known.doubts.begin_comparison() {
             self.comparisons.repairs.forget(oid);
         }
@@ -323,7 +324,7 @@ impl IncrementalSnapshots {
         self.schedule_comparisons(BETWEEN_COMPARISONS);
     }
 
-    pub(super) fn end_comparison(&mut self, oid: u32) {
+    pub(super) fn end_comparison(&mut self, oid: Oid) {
         self.queue.known.doubts.end(oid);
         self.comparisons.retries.remove(&oid);
         self.comparisons.repairs.forget(oid);
@@ -331,7 +332,7 @@ impl IncrementalSnapshots {
     }
 }
 
-async fn compare(worker: &Worker, connector: &SourceConnector, oids: BTreeSet<u32>) -> Outcome {
+async fn compare(worker: &Worker, connector: &SourceConnector, oids: BTreeSet<Oid>) -> Outcome {
     let permits = SessionPermits::of(&connector.database);
     let _slow_permit = permits.slow_verification().await;
     let _permit = permits.verification().await;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::Oid;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 
 /// The result of a table's last snapshot, combined with any earlier failure that the snapshot did not make up for.
@@ -13,7 +14,7 @@ pub(super) struct EndedSnapshot {
     /// The OID of the snapshot's table. `None` if only the name identifies the table, as for a snapshot of named
     /// keys or in the offset of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) oid: Option<u32>,
+    pub(super) oid: Option<Oid>,
     /// Whether the snapshot has failed in a way that only a snapshot of the whole table makes up for.
     pub(super) needs_all_rows: bool,
     /// The number of the checkpoint that records the snapshot's end; `None` until that checkpoint is taken.

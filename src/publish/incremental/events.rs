@@ -12,6 +12,7 @@ use super::cycle::{OutgoingChunk, Publishing};
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid};
 use crate::config::{Boundary, SnapshotRequest};
 use crate::observability::SnapshotPhase;
@@ -37,7 +38,7 @@ pub(super) struct StreamHistory {
     pub(super) xids: StreamedXids,
     /// The OIDs of the tables that have had no change since their last Relation message. With
     /// `publish_via_partition_root`, Postgres also sends that message for partitions whose names no record has.
-    described: BTreeSet<u32>,
+    described: BTreeSet<Oid>,
     pub(super) uncommitted: Uncommitted,
     last_commit: Lsn,
 }
@@ -278,7 +279,11 @@ impl IncrementalSnapshots {
                 self.on_change(xid, change, details);
                 self.on_change_of_sibling(change);
                 if matches!(change.operation, Operation::Truncate) {
-                    let newest_oid = self.catalog.listed.as_ref().map_or(0, |it| it.newest_oid);
+                    let newest_oid = self
+                        .catalog
+                        .listed
+                        .as_ref()
+                        .map_or(Oid::INVALID, |listed| listed.newest_oid);
                     let rewrites = &mut self.queue.work.rewrites;
                     self.checkpoints.is_dirty |=
                         rewrites.add_truncate(change.relation.oid, newest_oid);

@@ -161,6 +161,7 @@ mod tests {
 
     use super::super::jobs::Job;
     use super::*;
+    use crate::common::table::Oid;
 
     /// Returns a queue whose running snapshot has a cursor and a moved key.
     fn running(is_key_hidden: bool) -> Jobs {
@@ -170,7 +171,7 @@ mod tests {
             "moved": [["planted-1"]],
             "rows": 2,
         });
-        let mut job = Job::new("s.t".to_owned(), 1, Wanted::All);
+        let mut job = Job::new("s.t".to_owned(), Oid(1), Wanted::All);
         job.scan = serde_json::from_value(stored).unwrap();
         job.scan.is_key_hidden = is_key_hidden;
         Jobs::from(vec![job])

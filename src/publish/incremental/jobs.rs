@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::waits::JobObstacle;
 use crate::common::redact::redact;
+use crate::common::table::Oid;
 use crate::config::syntax::key_list::KeyGroup;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::Backlog;
@@ -23,7 +24,7 @@ const MAX_REPEATED_BYTES: usize = 2_048;
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
     pub(super) table: String,
-    pub(super) oid: u32,
+    pub(super) oid: Oid,
     pub(super) wanted: Wanted,
     pub(super) estimated_rows: Option<u64>,
     #[serde(serialize_with = "Scan::serialize_for_offset")]
@@ -46,7 +47,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn new(table: String, oid: u32, wanted: Wanted) -> Self {
+    pub(super) fn new(table: String, oid: Oid, wanted: Wanted) -> Self {
         Self {
             table,
             oid,
@@ -69,7 +70,7 @@ impl Job {
     }
 
     /// Returns the OIDs of the tables and partitions that the snapshot has yet to read.
-    pub(super) fn oids(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn oids(&self) -> impl Iterator<Item = Oid> {
         std::iter::once(self.oid).chain(self.later_keys.iter().map(|group| group.oid))
     }
 
@@ -174,7 +175,7 @@ impl Jobs {
     }
 
     /// Returns the OIDs of the tables that have a job for all their rows.
-    pub(super) fn whole_tables(&self) -> HashSet<u32> {
+    pub(super) fn whole_tables(&self) -> HashSet<Oid> {
         let whole = self.iter().filter(|it| it.wanted == Wanted::All);
         whole.map(|it| it.oid).collect()
     }
@@ -283,7 +284,7 @@ mod tests {
     use crate::offset::SnapshotMembers;
 
     fn job(oid: u32) -> Job {
-        Job::new(format!("s.tä{oid}"), oid, Wanted::All)
+        Job::new(format!("s.tä{oid}"), Oid(oid), Wanted::All)
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::rewrites::Rewrites;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::syntax::key_list::NamedKeys;
 use crate::config::{SnapshotRequest, SourceConnector};
 use crate::observability::{SnapshotPhase, TableSnapshot};
@@ -91,7 +91,7 @@ pub(super) struct Discovery {
     pub(super) must_be_stored: bool,
     pub(super) has_other_tables: bool,
     /// The OIDs of the tables in which the listing has found a change that leaves their topics outdated.
-    pub(super) migrated: BTreeSet<u32>,
+    pub(super) migrated: BTreeSet<Oid>,
     /// Whether any snapshot was stopped because its table was dropped, renamed or deselected.
     pub(super) has_obsolete_snapshots: bool,
     /// How many tables have rows that the stream has not sent.
@@ -100,7 +100,7 @@ pub(super) struct Discovery {
     pub(super) withheld: BTreeSet<Diagnostic>,
     pub(super) losses: Vec<LostRestriction>,
     /// The OIDs of the tables whose losses a request has accepted.
-    pub(super) accepted: HashSet<u32>,
+    pub(super) accepted: HashSet<Oid>,
     /// A warning for each newly attached partition whose changes Postgres 14 may not send.
     pub(super) unsent_partitions: BTreeSet<String>,
 }
@@ -112,18 +112,18 @@ pub(super) struct Queue {
     /// The text of the known tables, which all offsets share until the tables change.
     encoded_known: Option<Arc<str>>,
     /// The OIDs of the tables and partitions that needed no further snapshot after the last listing of the catalog.
-    pub(super) listed_oids: Option<BTreeSet<u32>>,
+    pub(super) listed_oids: Option<BTreeSet<Oid>>,
     /// Whether the known tables have changed since they were last encoded.
     pub(super) is_known_outdated: bool,
     /// How often snapshots have changed marks since the known tables were last encoded.
     pub(super) mark_changes: usize,
     pub(super) ended: EndedSnapshots,
     /// The OIDs of the tables that get no automatic snapshot because a mask or filter no longer applies to them.
-    pub(super) withheld: HashSet<u32>,
+    pub(super) withheld: HashSet<Oid>,
     /// The withheld tables that await a decision in the file, which not even a request by exact name reads.
-    guarded: HashSet<u32>,
+    guarded: HashSet<Oid>,
     /// The OIDs of the tables that have an undecided column.
-    pub(super) undecided: HashSet<u32>,
+    pub(super) undecided: HashSet<Oid>,
     /// The LSN at which the present replication stream started.
     start: Lsn,
 }
@@ -191,7 +191,7 @@ impl Queue {
         connector: &SourceConnector,
         names: HiddenNames,
         captured: &CapturedTables,
-        requested: &HashSet<u32>,
+        requested: &HashSet<Oid>,
     ) -> Discovery {
         let (comparison, gaps) = compare_while_streaming(
             connector,
@@ -271,7 +271,7 @@ impl Queue {
     }
 
     /// Records a table that appeared in the stream as published. Returns whether the offset must be updated.
-    pub(super) fn add_streamed_table(&mut self, oid: u32, name: TableName) -> bool {
+    pub(super) fn add_streamed_table(&mut self, oid: Oid, name: TableName) -> bool {
         let is_new = self.known.published.add_streamed(oid, name);
         self.is_known_outdated |= is_new;
         is_new
@@ -619,7 +619,7 @@ impl Queue {
         }
         let is_durable = |it: &EndedSnapshot| it.recorded.is_some_and(|number| number <= stored);
         let whole = self.ended.iter().filter(|it| it.is_whole && is_durable(it));
-        let oids: HashSet<u32> = whole.filter_map(|it| it.oid).collect();
+        let oids: HashSet<Oid> = whole.filter_map(|it| it.oid).collect();
         !tables.is_empty() && tables.iter().all(|it| oids.contains(&it.origin.oid))
     }
 
@@ -694,7 +694,7 @@ impl Queue {
     }
 }
 
-pub(super) fn index_by_oid(tables: &[CapturedTable]) -> HashMap<u32, &CapturedTable> {
+pub(super) fn index_by_oid(tables: &[CapturedTable]) -> HashMap<Oid, &CapturedTable> {
     tables.iter().map(|it| (it.origin.oid, it)).collect()
 }
 
@@ -708,7 +708,7 @@ fn is_named(request: &SnapshotRequest, table: &CapturedTable) -> bool {
 pub(super) fn wholly_requested<'r>(
     requests: impl Iterator<Item = &'r SnapshotRequest>,
     tables: &[CapturedTable],
-) -> HashSet<u32> {
+) -> HashSet<Oid> {
     let mut requested = HashSet::new();
     for request in requests.filter(|it| !it.is_stop && it.keys.is_none()) {
         let matcher = request.matcher();
@@ -734,7 +734,7 @@ mod tests {
         let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let connector = source_from_pairs("test", pairs.to_vec(), &WorkerPairs::default()).unwrap();
         let mut queue = Queue::new(SnapshotMembers::default(), Vec::new(), Lsn::MIN);
-        let found = [100, 100, 101].map(|newest_oid| {
+        let found = [100, 100, 101].map(Oid).map(|newest_oid| {
             let captured = CapturedTables {
                 newest_oid,
                 ..CapturedTables::default()
@@ -753,8 +753,8 @@ mod tests {
     #[test]
     fn only_a_long_queue_stores_marks_in_batches() {
         let mut queue = Queue::new(SnapshotMembers::default(), Vec::new(), Lsn::MIN);
-        queue.listed_oids = Some((0..1_000).collect());
-        for oid in 0..1_000 {
+        queue.listed_oids = Some((0..1_000).map(Oid).collect());
+        for oid in (0..1_000).map(Oid) {
             queue.enqueue(Job::new(format!("s.t{oid}"), oid, Wanted::All));
         }
         let mut writes = 0;
@@ -797,7 +797,7 @@ mod tests {
             text(&mut queue)
         });
         assert!(Arc::ptr_eq(&texts[0], &texts[1]));
-        queue.add_streamed_table(7, TableName::new("s", "streamed"));
+        queue.add_streamed_table(Oid(7), TableName::new("s", "streamed"));
         assert!(text(&mut queue).contains("streamed"));
     }
 

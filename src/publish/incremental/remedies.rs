@@ -19,6 +19,7 @@ use super::IncrementalSnapshots;
 use super::comparisons::compares;
 use super::findings::log_finding;
 use super::jobs::Job;
+use crate::common::table::Oid;
 use crate::config::{MigrationStrategy, SnapshotRequest, SourceConnector};
 use crate::observability::{
     MarkCause, MarkKind, MarkStatus, MarkedTable, RepairObstacle, SnapshotPhase,
@@ -67,16 +68,16 @@ pub(super) struct Remedies {
     listed_comparisons: usize,
     burst: Option<Burst>,
     /// For the OID of a table whose topic has stale values, why the table gets no automatic snapshot.
-    obstacles: BTreeMap<u32, String>,
+    obstacles: BTreeMap<Oid, String>,
     /// The OIDs of the tables whose topics have stale values or are being repaired, and that may get an automatic
     /// snapshot.
-    eligible: BTreeSet<u32>,
+    eligible: BTreeSet<Oid>,
     /// The tables whose rows or records have no usable key.
-    keyless: BTreeSet<u32>,
+    keyless: BTreeSet<Oid>,
     /// The marked tables whose topics may be logs of events.
-    event_logs: BTreeSet<u32>,
+    event_logs: BTreeSet<Oid>,
     /// The tables that have a column list in the publication.
-    with_column_list: BTreeSet<u32>,
+    with_column_list: BTreeSet<Oid>,
 }
 
 impl Remedies {
@@ -84,7 +85,7 @@ impl Remedies {
         self.burst.is_some()
     }
 
-    pub(super) fn is_eligible(&self, oid: u32) -> bool {
+    pub(super) fn is_eligible(&self, oid: Oid) -> bool {
         self.eligible.contains(&oid)
     }
 }
@@ -130,7 +131,7 @@ impl IncrementalSnapshots {
     /// Acts on the marks of outdated topics after the catalog was listed: applies the waiting results of `walpost
     /// verify` and requests to delete old keys, and schedules automatic snapshots. `changed` has the OIDs of the
     /// tables that the listing has marked.
-    pub(super) fn follow_marks(&mut self, captured: &CapturedTables, changed: &BTreeSet<u32>) {
+    pub(super) fn follow_marks(&mut self, captured: &CapturedTables, changed: &BTreeSet<Oid>) {
         // A chunk that waits to be published may be older than the migration.
         let planned = self.cycle.job.planned();
         if planned.is_some_and(|it| changed.contains(&it.plan.oid)) {
@@ -193,7 +194,7 @@ impl IncrementalSnapshots {
             .jobs
             .iter()
             .filter(|job| job.follows_migration);
-        let mut repaired: BTreeSet<u32> = automatic.map(|job| job.oid).collect();
+        let mut repaired: BTreeSet<Oid> = automatic.map(|job| job.oid).collect();
         repaired.extend(self.comparisons.repairs.tables.keys());
         for table in &captured.tables {
             let oid = table.origin.oid;
@@ -231,7 +232,7 @@ impl IncrementalSnapshots {
         }
     }
 
-    pub(super) fn is_snapshot_due(&self, oid: u32) -> bool {
+    pub(super) fn is_snapshot_due(&self, oid: Oid) -> bool {
         self.remedies.is_eligible(oid) && self.queue.known.needs_snapshot(oid)
     }
 
@@ -274,7 +275,7 @@ impl IncrementalSnapshots {
         }
     }
 
-    pub(super) fn has_whole_job(&self, oid: u32) -> bool {
+    pub(super) fn has_whole_job(&self, oid: Oid) -> bool {
         let mut jobs = self.queue.work.jobs.iter();
         jobs.any(|it| it.oid == oid && it.wanted == Wanted::All)
     }

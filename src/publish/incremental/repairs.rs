@@ -17,6 +17,7 @@ use super::findings::log_finding;
 use super::jobs::Job;
 use super::queue::index_by_oid;
 use super::remedies::strategy;
+use crate::common::table::Oid;
 use crate::config::MigrationStrategy;
 use crate::observability::{MarkKind, SnapshotPhase};
 use crate::source::incremental::{Scan, Wanted};
@@ -29,17 +30,17 @@ const MAX_REPAIRS: u32 = 2;
 #[derive(Default)]
 pub(super) struct Repairs {
     /// The `schema.table` of the tables that are being repaired, by OID.
-    pub(super) tables: BTreeMap<u32, String>,
+    pub(super) tables: BTreeMap<Oid, String>,
     /// Only one snapshot is queued at a time, because each offset has its keys.
     waiting: VecDeque<Job>,
     /// The OID of that snapshot's table, and its rows.
-    queued: Option<(u32, Wanted)>,
+    queued: Option<(Oid, Wanted)>,
     /// How often each table has been repaired, by OID.
-    counts: BTreeMap<u32, u32>,
+    counts: BTreeMap<Oid, u32>,
 }
 
 impl Repairs {
-    pub(super) fn forget(&mut self, oid: u32) {
+    pub(super) fn forget(&mut self, oid: Oid) {
         self.counts.remove(&oid);
     }
 
@@ -65,7 +66,7 @@ impl IncrementalSnapshots {
     /// `oids` are the tables that were to be compared. The `findings` can also have other partitions of those.
     pub(super) fn apply_findings(
         &mut self,
-        oids: &BTreeSet<u32>,
+        oids: &BTreeSet<Oid>,
         mut findings: AutomaticFindings,
         captured: &CapturedTables,
     ) {

@@ -7,6 +7,7 @@ use tracing::info;
 use super::findings::log_findings;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::offset::{HiddenNames, Offset, OffsetStore, Ownership};
 use crate::postgres::Session;
@@ -35,7 +36,7 @@ pub(in crate::publish) enum StreamStart {
 pub(in crate::publish) async fn adopt_tables(
     ready: &mut Prepared,
     start: StreamStart,
-) -> Result<Vec<u32>, Failure> {
+) -> Result<Vec<Oid>, Failure> {
     let replaces = start != StreamStart::ExistingSlot;
     let connector = &ready.connector;
     if connector.change_events.is_none() {
@@ -132,7 +133,7 @@ pub(in crate::publish) async fn follow_publication(ready: &Prepared) -> Result<(
 /// out](forget_tables).
 pub(in crate::publish) async fn automatic_tables(
     ready: &Prepared,
-) -> Result<HashSet<u32>, Failure> {
+) -> Result<HashSet<Oid>, Failure> {
     let connector = &ready.connector;
     if connector.snapshot.mode == SnapshotMode::InitialOnly {
         return Ok(HashSet::new());
@@ -144,7 +145,7 @@ pub(in crate::publish) async fn automatic_tables(
 
 /// Records that the initial snapshot has not read the tables with the OIDs in `unread`, so that they get
 /// incremental snapshots. Call this before storing the offset that ends the initial snapshot.
-pub(in crate::publish) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
+pub(in crate::publish) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<Oid>) {
     if !unread.is_empty() {
         let mut known = load(store);
         known.forget(unread);
@@ -181,12 +182,12 @@ pub(in crate::publish) fn stored_listing(store: &OffsetStore) -> LastListing {
 }
 
 /// Returns the hash of each table's topic by its OID, as of the store's last offset.
-pub(in crate::publish) fn stored_topics(store: &OffsetStore) -> HashMap<u32, u32> {
+pub(in crate::publish) fn stored_topics(store: &OffsetStore) -> HashMap<Oid, u32> {
     load(store).topic_hashes()
 }
 
 /// Returns the OIDs of the detached partitions that the lists still select, but that are no longer published.
-pub(in crate::publish) fn detached_partitions(store: &OffsetStore) -> Vec<u32> {
+pub(in crate::publish) fn detached_partitions(store: &OffsetStore) -> Vec<Oid> {
     load(store).detached().iter().copied().collect()
 }
 

@@ -192,13 +192,14 @@ impl Waits {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::Oid;
 
     const READ: FailedStep = FailedStep::Read {
         writers: Vec::new(),
     };
 
     fn job(table: &str, step: Option<FailedStep>) -> Job {
-        let mut job = Job::new(table.to_owned(), 1, Wanted::All);
+        let mut job = Job::new(table.to_owned(), Oid(1), Wanted::All);
         job.obstacle = step.map(|step| JobObstacle {
             cause: "the attempt has failed".into(),
             code: LogCode::TransientError,

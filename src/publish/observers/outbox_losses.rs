@@ -13,6 +13,7 @@ use tracing::info;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::lasting_losses::{Incident, LastingLoss, UnprovenReason};
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::observability::{PossibleLossReport, Telemetry, describe_incident};
 use crate::offset::{HorizonTracker, OutboxLoss, OutboxLossKind, PossibleLosses};
@@ -53,7 +54,7 @@ struct OpenCauses {
     /// a run has compared its rows.
     doubts: HashMap<String, TableDoubts>,
     /// The memberships of the late tables that a restart would report.
-    recent_late: Vec<u32>,
+    recent_late: Vec<Oid>,
     /// The problems that the last check has found. A cause has only their text, as the offset stores it.
     problems: Vec<Diagnostic>,
 }
@@ -62,7 +63,7 @@ struct Cause {
     kind: OutboxLossKind,
     noticed: Instant,
     /// The OIDs of the tables that the cause is known to affect.
-    tables: Vec<u32>,
+    tables: Vec<Oid>,
     /// The cause may affect every outbox table.
     concerns_all: bool,
     /// The `schema.table` of some of the tables that the publication has lacked.
@@ -302,9 +303,9 @@ impl OutboxLosses {
 
     /// Adds the cause that the tables named in `label` entered the publication late. `tables` has their OIDs;
     /// if it is empty, any table may be affected.
-    pub(in crate::publish) fn add_late_table(&self, label: &str, tables: &[u32]) {
+    pub(in crate::publish) fn add_late_table(&self, label: &str, tables: &[Oid]) {
         let mut state = self.state.lock();
-        let is_open = |oid: &u32| {
+        let is_open = |oid: &Oid| {
             let mut causes = state.causes.iter();
             causes.any(|cause| cause.tables.contains(oid) && cause.xmax.is_none())
                 || self.losses.has_lasting(
@@ -365,7 +366,7 @@ impl OutboxLosses {
     }
 
     /// The tables that a comparison must cover; `None` for all.
-    pub(super) fn due_tables(&self) -> Option<Vec<u32>> {
+    pub(super) fn due_tables(&self) -> Option<Vec<Oid>> {
         let state = self.state.lock();
         let due = state.causes.iter().filter(|cause| cause.is_due());
         let tables = due.map(|cause| (!cause.concerns_all).then_some(&cause.tables));

@@ -4,6 +4,7 @@
 use std::collections::{HashSet, VecDeque};
 
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::records::Item;
@@ -19,7 +20,7 @@ struct Rows {
 
 pub(super) struct UndeliveredRows {
     queue: MarkQueue,
-    tables: HashSet<u32>,
+    tables: HashSet<Oid>,
     /// The transaction id of the last event; `None` for a logical message, and for a row without an id.
     last_xid: Option<Xid>,
     /// The text of its id column. The event's record may be held until the row is no longer available.
@@ -48,7 +49,7 @@ impl UndeliveredRows {
     }
 
     /// Call this before the first row of an outbox table.
-    pub(super) fn on_table(&mut self, oid: u32) {
+    pub(super) fn on_table(&mut self, oid: Oid) {
         if self.tables.insert(oid) {
             self.queue.note_new_table();
         }

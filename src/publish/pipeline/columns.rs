@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::records::{Item, Poison, field_name, router_of};
 use crate::source::ResolvedTable;
@@ -15,7 +16,7 @@ use crate::source::row::Relation;
 pub(in crate::publish) struct UnusableColumns {
     connector: Arc<SourceConnector>,
     /// By table OID and column name, what is wrong with the column.
-    faults: HashMap<u32, HashMap<String, ColumnFault>>,
+    faults: HashMap<Oid, HashMap<String, ColumnFault>>,
 }
 
 struct ColumnFault {

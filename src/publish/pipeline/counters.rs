@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, error, warn};
 use crate::common::record::{FastMap, Record};
+use crate::common::table::Oid;
 use crate::config::{InvalidOp, SourceConnector};
 use crate::observability::{MarkCause, Telemetry, TopicCounter};
 use crate::offset::PossibleLosses;
@@ -155,7 +156,7 @@ pub(super) struct DropReporter {
     table_log: TableLog,
     losses: PossibleLosses,
     /// OIDs of the unrouted tables that were reported to `table_log`.
-    unrouted: HashSet<u32>,
+    unrouted: HashSet<Oid>,
     /// Dropped events that are not in the metrics yet, by reason.
     dropped: Vec<(Dropped, u64)>,
     /// The changes that have outdated a topic, and that have not marked their tables yet.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::OffsetStore;
@@ -25,7 +26,7 @@ pub(in crate::publish) struct HiddenColumns {
     pub(in crate::publish) guard: Arc<NameGuard>,
     pub(in crate::publish) unseen: UnseenColumns,
     /// By OID, the tables whose next row needs a check.
-    watched: FastMap<u32, Watch>,
+    watched: FastMap<Oid, Watch>,
     /// The last event that was read has stopped the connector, and was not published.
     pub(super) has_stopped: bool,
 }
@@ -207,7 +208,7 @@ impl HiddenColumns {
     /// published.
     pub(in crate::publish) fn admit_chunks(
         &self,
-        oid: u32,
+        oid: Oid,
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Result<ResolvedTable, Failure> {

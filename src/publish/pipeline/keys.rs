@@ -12,7 +12,7 @@ use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::common::record::FastMap;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::observability::MarkCause;
 use crate::postgres::Session;
@@ -33,13 +33,13 @@ pub(in crate::publish) struct KeyGuard {
     /// The end of the WAL when the attempt began.
     start: Lsn,
     /// By OID, the names that the tables had then.
-    names: HashMap<u32, TableName>,
+    names: HashMap<Oid, TableName>,
     /// By OID, the hashes of the topics that the offset had then.
-    stored_topics: HashMap<u32, u32>,
+    stored_topics: HashMap<Oid, u32>,
     owners: TopicOwners,
-    watched: FastMap<u32, WatchedTable>,
+    watched: FastMap<Oid, WatchedTable>,
     /// The OIDs of the tables that have had a record in this attempt.
-    published: HashSet<u32>,
+    published: HashSet<Oid>,
     /// The last event that was read has stopped the connector, and was not published.
     pub(super) has_stopped: bool,
 }
@@ -69,7 +69,7 @@ impl KeyGuard {
         log: Option<TableLog>,
         start: Lsn,
         judged: JudgedTables,
-        stored_topics: HashMap<u32, u32>,
+        stored_topics: HashMap<Oid, u32>,
     ) -> Self {
         Self {
             connector: Arc::clone(connector),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::{FastMap, Origin, TableIndex};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::records::Item;
 use crate::source::row::Relation;
 
@@ -20,7 +20,7 @@ const RECENT_MAX: usize = 1 << 17;
 pub(super) struct TableNames {
     /// Schema and table, by number. A renamed table gets a new number.
     names: Vec<TableName>,
-    numbers: FastMap<u32, usize>,
+    numbers: FastMap<Oid, usize>,
     /// The LSN and table number of the latest records with the shared index.
     recent: VecDeque<(Lsn, usize)>,
 }
@@ -78,7 +78,7 @@ mod tests {
 
     fn row(names: &mut TableNames, oid: u32, table: &str, lsn: u64) -> Origin {
         let relation = Relation {
-            oid,
+            oid: Oid(oid),
             name: TableName::new("s", table),
             replica_identity: b'd',
             columns: Vec::new(),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::error::Failure;
 use crate::common::lasting_losses::LastingLoss;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::offset::PossibleLosses;
 use crate::postgres::Session;
@@ -15,9 +16,9 @@ use crate::source::{Catalog, ResolvedTable};
 #[derive(Default)]
 pub(super) struct VanishedValues {
     /// By OID, the names of the tables whose topics keep removed rows.
-    tables: BTreeMap<u32, String>,
+    tables: BTreeMap<Oid, String>,
     /// The OIDs of the tables whose loss was raised.
-    raised: BTreeSet<u32>,
+    raised: BTreeSet<Oid>,
 }
 
 impl VanishedValues {
@@ -50,12 +51,12 @@ impl VanishedValues {
     }
 
     /// Whether a row of the table can go without a record.
-    pub(super) fn may_stay_last(&self, oid: u32) -> bool {
+    pub(super) fn may_stay_last(&self, oid: Oid) -> bool {
         self.tables.contains_key(&oid)
     }
 
     /// Takes a change whose value is gone, before its records are enqueued.
-    pub(super) fn on_change(&mut self, oid: u32, losses: &PossibleLosses) {
+    pub(super) fn on_change(&mut self, oid: Oid, losses: &PossibleLosses) {
         let Some(table) = self.tables.get(&oid) else {
             return;
         };

@@ -17,6 +17,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::ResumePoint;
+use crate::common::table::Oid;
 use crate::config::SnapshotMode;
 use crate::offset::{Horizon, Mode, Partial, PossibleLoss, RowScope, with_repair_of_deletes};
 use crate::postgres::SessionPermit;
@@ -296,7 +297,7 @@ pub(super) struct PendingSnapshot {
     at: ResumePoint,
     /// See [`snapshot::take`].
     time_us: Option<i64>,
-    withheld: Vec<u32>,
+    withheld: Vec<Oid>,
     /// A gap of an outbox whose last deletes the statistics may not have counted yet, and when it has ended.
     unsettled_gap: Option<(Box<GapRequest>, Instant)>,
     permit: SessionPermit,

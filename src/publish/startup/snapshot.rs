@@ -13,6 +13,7 @@ use crate::common::error::Failure;
 use crate::common::foreign::release_free_memory;
 use crate::common::log::{LogCode, progress, warn};
 use crate::common::lsn::ResumePoint;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
@@ -59,7 +60,7 @@ pub(super) async fn take(
     view: TableView<'_>,
     at: ResumePoint,
     time_us: Option<i64>,
-    withheld: &[u32],
+    withheld: &[Oid],
 ) -> Result<Option<Stored>, Failure> {
     let connector = &effective_connector(&ready.session, &context.connector, &ready.facts).await?;
     report_state(context);
@@ -125,7 +126,7 @@ pub(super) async fn take(
 
 /// The OIDs of the tables that have lost a mask or filter since the offset listed them. That listing precedes the
 /// slot, whose creation waits for running migrations. Call this after the snapshot has described its tables.
-async fn tables_with_lost_rules(ready: &Prepared) -> Result<BTreeSet<u32>, Failure> {
+async fn tables_with_lost_rules(ready: &Prepared) -> Result<BTreeSet<Oid>, Failure> {
     let connector = &ready.connector;
     if connector.change_events.is_none() {
         return Ok(BTreeSet::new());

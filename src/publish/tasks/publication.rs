@@ -16,6 +16,7 @@ use super::heartbeat::LastWarning;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, OngoingError, warn};
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::observability::{ConcernKind, Telemetry, Trouble};
 use crate::offset::{HorizonTracker, OffsetStore, Ownership};
@@ -71,9 +72,9 @@ struct Logged {
     /// Only the current ones, so that a problem that returns is logged again.
     problems: BTreeSet<Diagnostic>,
     /// Tables that were reported as missing from the publication, and not seen in it since.
-    unpublished: HashSet<u32>,
+    unpublished: HashSet<Oid>,
     /// Membership and OID of the late tables that need no report; `None` before the first check.
-    late: Option<HashSet<(u32, u32)>>,
+    late: Option<HashSet<(Oid, Oid)>>,
 }
 
 impl TableLog {
@@ -202,7 +203,7 @@ impl TableLog {
         &self,
         catalog: Catalog<'_>,
         connector: &SourceConnector,
-        newly_selected: &[u32],
+        newly_selected: &[Oid],
         ownership: &Ownership,
         telemetry: &Telemetry,
     ) -> Result<(), Failure> {

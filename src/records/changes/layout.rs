@@ -1,5 +1,6 @@
 //! What a reader of a table's topic needs to know: where the row is in a value, and what its columns can hide.
 
+use crate::common::table::Oid;
 use crate::config::{
     ChangeTransform, DeleteHandling, FieldAction, FieldTransform, SourceConnector, TransformKind,
     Unwrap,
@@ -141,7 +142,7 @@ pub(crate) struct KeyPart {
 
 impl RecordBuilder {
     /// For a table that has been bound.
-    pub(crate) fn column_traits(&self, oid: u32) -> ColumnTraits {
+    pub(crate) fn column_traits(&self, oid: Oid) -> ColumnTraits {
         let placeholder = &self.connector.routing.values.unavailable_placeholder;
         let bound = described(&self.tables, &self.by_oid, oid);
         let mut traits = ColumnTraits::default();
@@ -163,7 +164,7 @@ impl RecordBuilder {
     /// Guesses the texts of the columns at `positions` from the first `parts` of a record's key.
     pub(crate) fn key_texts(
         &self,
-        oid: u32,
+        oid: Oid,
         parts: &[KeyPart],
         positions: &[usize],
     ) -> Option<Vec<String>> {

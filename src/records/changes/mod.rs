@@ -50,6 +50,7 @@ use super::{
     undescribed,
 };
 use crate::common::record::{NEWER_VALUE_HEADER, REPLACED_VALUE_HEADER, Record};
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::postgres::row::Tuple;
 use crate::source::ResolvedTable;
@@ -290,7 +291,7 @@ fn key_part<'a>(table: &'a Table, row: Option<&Row<'a>>) -> Result<Part<'a>, Row
 
 impl RecordBuilder {
     /// The names of the key columns in the change events of a table that has been bound.
-    pub(crate) fn change_key(&self, oid: u32) -> Option<Vec<Arc<str>>> {
+    pub(crate) fn change_key(&self, oid: Oid) -> Option<Vec<Arc<str>>> {
         let bound = described(&self.tables, &self.by_oid, oid).filter(|it| it.changes.is_some())?;
         Some(bound.table.key.iter().map(|it| it.name.clone()).collect())
     }

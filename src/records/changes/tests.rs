@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::Record;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::FullXid;
 use crate::config::{WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
@@ -68,7 +68,7 @@ fn builder(options: &[(&str, &str)], relation: &Arc<Relation>) -> RecordBuilder 
     let connector = source_from_pairs("test", pairs.collect(), &worker).unwrap();
     let columns = COLUMNS.map(|(name, pg_type, default, _)| ColumnFacts {
         pg_type: Arc::new(PgType {
-            oid: 0,
+            oid: Oid(0),
             schema: "pg_catalog".to_owned(),
             name: pg_type.to_owned(),
             kind: PgTypeKind::Base,
@@ -123,11 +123,11 @@ fn the_template_writes_what_the_envelope_writes() {
         let columns = COLUMNS.map(|(name, ..)| Column {
             name: name.to_owned(),
             key: has_key && name == "id",
-            type_oid: 0,
+            type_oid: Oid(0),
             type_modifier: -1,
         });
         let relation = Arc::new(Relation {
-            oid: 7,
+            oid: Oid(7),
             name: TableName::new("public", "t"),
             replica_identity: b'd',
             columns: columns.into(),

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 
 use super::Images;
+use crate::common::table::Oid;
 use crate::config::FailureMode;
 use crate::records::columns::{Row, Table};
 use crate::records::problem::RowProblem;
@@ -14,8 +15,8 @@ use crate::source::row::{Change, Operation};
 /// The OIDs of the tables with an update that omits a TOAST value whose type has no placeholder.
 #[derive(Default)]
 pub(in crate::records) struct ToastGaps {
-    seen: HashSet<u32>,
-    new: Vec<u32>,
+    seen: HashSet<Oid>,
+    new: Vec<Oid>,
 }
 
 impl ToastGaps {
@@ -37,7 +38,7 @@ impl ToastGaps {
 impl RecordBuilder {
     /// The OID and the name of a table with an update that omits a TOAST value whose type has no placeholder.
     /// Each table is returned once.
-    pub(crate) fn next_toast_gap(&mut self) -> Option<(u32, String)> {
+    pub(crate) fn next_toast_gap(&mut self) -> Option<(Oid, String)> {
         let oid = self.toast_gaps.new.pop()?;
         let bound = described(&self.tables, &self.by_oid, oid)?;
         Some((oid, bound.table.name.clone()))

@@ -6,7 +6,7 @@ use serde::de::IgnoredAny;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{
     ComputedColumn, SourceConnector, TransformKind, WorkerPairs, source_from_pairs,
 };
@@ -75,18 +75,18 @@ fn describe(columns: &[Given<'_>]) -> (Arc<Relation>, TableFacts) {
     let described = columns.iter().map(|(name, ..)| Column {
         name: (*name).to_owned(),
         key: false,
-        type_oid: 0,
+        type_oid: Oid(0),
         type_modifier: -1,
     });
     let relation = Relation {
-        oid: 1,
+        oid: Oid(1),
         name: TableName::new("public", "outbox"),
         replica_identity: b'd',
         columns: described.collect(),
     };
     let facts = columns.iter().map(|(_, type_name, _)| ColumnFacts {
         pg_type: Arc::new(PgType {
-            oid: 0,
+            oid: Oid(0),
             schema: "pg_catalog".to_owned(),
             name: (*type_name).to_owned(),
             kind: PgTypeKind::Base,

@@ -143,7 +143,7 @@ impl Writer {
 fn type_named(name: &str) -> Arc<PgType> {
     let item = name.strip_prefix('_').map(type_named);
     Arc::new(PgType {
-        oid: 0,
+        oid: Oid(0),
         schema: "pg_catalog".to_owned(),
         name: name.to_owned(),
         kind: item.map_or(PgTypeKind::Base, PgTypeKind::Array),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{Dropped, Item, Notices, Outcome, RecordBuilder};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{CommitInfo, Lsn};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{self, InvalidOp, source_from_pairs};
 use crate::postgres::row::{Column, Span, Tuple};
 use crate::source::row::{
@@ -68,7 +68,7 @@ fn builder(more: &[(&str, &str)]) -> RecordBuilder {
 
 fn relation() -> Arc<Relation> {
     Arc::new(Relation {
-        oid: 7,
+        oid: Oid(7),
         name: TableName::new("public", "outbox"),
         replica_identity: b'd',
         columns: COLUMNS
@@ -76,7 +76,7 @@ fn relation() -> Arc<Relation> {
             .map(|(name, _)| Column {
                 name: (*name).to_owned(),
                 key: *name == "id",
-                type_oid: 0,
+                type_oid: Oid(0),
                 type_modifier: -1,
             })
             .collect(),
@@ -89,7 +89,7 @@ fn facts() -> TableFacts {
             .iter()
             .map(|(name, pg_type)| ColumnFacts {
                 pg_type: Arc::new(PgType {
-                    oid: 0,
+                    oid: Oid(0),
                     schema: "pg_catalog".to_owned(),
                     name: (*pg_type).to_owned(),
                     kind: PgTypeKind::Base,

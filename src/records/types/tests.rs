@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Codec, Measure, ValueSource, describe, describe_for_changes};
+use crate::common::table::Oid;
 use crate::config::{
     BinaryMode, DecimalMode, FailureMode, HstoreMode, IntervalMode, NameAdjustment, TimeMode,
     ValueOptions,
@@ -29,7 +30,7 @@ fn options() -> ValueOptions {
 
 fn base(name: &str) -> PgType {
     PgType {
-        oid: 0,
+        oid: Oid(0),
         schema: "pg_catalog".to_owned(),
         name: name.to_owned(),
         kind: PgTypeKind::Base,

@@ -4,6 +4,7 @@
 use super::type_members::contained_types;
 use super::{Catalog, SCHEMAS_SINCE, oid_array, policies_allow_all};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::{epoch_microseconds, literal};
 use crate::source::StartOptions;
 
@@ -19,7 +20,7 @@ impl Catalog<'_> {
     /// server far less than a [`Coverage`](crate::source::Coverage).
     pub(crate) async fn version(
         self,
-        tables: impl Iterator<Item = u32>,
+        tables: impl Iterator<Item = Oid>,
     ) -> Result<String, Failure> {
         let tables = oid_array(tables);
         let contained = contained_types("SELECT atttypid FROM own_columns");
@@ -99,7 +100,7 @@ pub(crate) fn members_checksum(publication: &str, version: u32) -> String {
 /// A deleted row has no id. It shows as a table that is missing or not published, or in
 /// [`Catalog::may_have_lost_members`]. The query locks no table.
 pub(in crate::source) fn is_unchanged(
-    tables: &[u32],
+    tables: &[Oid],
     options: &StartOptions,
     version: u32,
 ) -> String {
@@ -150,7 +151,7 @@ const CATALOGS: [&str; 6] = [
 ];
 
 /// An SQL expression: whether row-level security hides no row of the table from our role.
-pub(in crate::source) fn shows_all_rows(oid: u32) -> String {
+pub(in crate::source) fn shows_all_rows(oid: Oid) -> String {
     format!(
         "(SELECT NOT row_security_active(c.oid) OR {} FROM pg_class c WHERE c.oid = {oid})",
         policies_allow_all('r')
@@ -160,7 +161,7 @@ pub(in crate::source) fn shows_all_rows(oid: u32) -> String {
 /// A query for those of the table, its partitions and children that have a newer file than the snapshot shows. It
 /// sees `pg_class` as of the snapshot, and the function as it is now. It runs for each table, so it has no join,
 /// for which the planner may scan a whole catalog.
-pub(in crate::source) fn rewritten(oid: u32) -> String {
+pub(in crate::source) fn rewritten(oid: Oid) -> String {
     format!(
         "SET LOCAL jit = off; WITH RECURSIVE tree (id) AS (SELECT {oid}::oid \
          UNION SELECT unnest(ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = id)) FROM tree \
@@ -174,7 +175,7 @@ pub(super) const STATISTICS_RESET: &str = "greatest(pg_stat_get_bgwriter_stat_re
     (SELECT pg_stat_get_db_stat_reset_time(oid) FROM pg_database WHERE datname = current_database()))";
 
 /// A query for the fields of a [`TableActivity`](crate::source::TableActivity).
-pub(in crate::source) fn activity(tables: &[u32]) -> String {
+pub(in crate::source) fn activity(tables: &[Oid]) -> String {
     format!(
         "SELECT bool_or(pg_stat_get_tuples_deleted(oid) > 0) OR pg_is_in_recovery() AS has_deletes, \
          bool_or(pg_stat_get_tuples_updated(oid) > 0) OR pg_is_in_recovery() AS has_updates, \

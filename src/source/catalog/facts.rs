@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use super::types::{ColumnType, Types};
 use super::{COLUMNS, Catalog, Column, KEYS, Key, LooseKey, Table, select};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::ChangeEvents;
 use crate::postgres::literal;
 use crate::source::pgoutput::TypeName;
@@ -23,7 +23,7 @@ use crate::source::row::{ColumnFacts, PgType, Relation, TableFacts};
 #[derive(Default)]
 pub(in crate::source) struct Hints {
     /// The names in the stream's Type messages.
-    pub(in crate::source) type_names: HashMap<u32, TypeName>,
+    pub(in crate::source) type_names: HashMap<Oid, TypeName>,
     /// The tables that it is or was a partition of.
     pub(in crate::source) roots: Vec<TableName>,
     /// Queries do not see yet how the transaction has altered the table.
@@ -38,7 +38,7 @@ pub(in crate::source) struct Description {
     pub(in crate::source) snapshot_types: Vec<String>,
     pub(in crate::source) unsent: Vec<Generated>,
     /// The name and type OID of each column in the catalog.
-    pub(in crate::source) catalog_columns: Vec<(String, u32)>,
+    pub(in crate::source) catalog_columns: Vec<(String, Oid)>,
     /// The number and name of each column in the catalog, without the generated ones that the relation lacks.
     pub(in crate::source) numbered_columns: Vec<(i16, String)>,
     /// The table is gone, and neither the WAL nor another table says what its key was.

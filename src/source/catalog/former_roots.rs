@@ -14,6 +14,7 @@
 
 use super::{COLUMNS, Catalog, LISTED, Table, oid_array, select};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::literal;
 
 const ATTEMPT: &str = "look for detached partitions";
@@ -39,9 +40,9 @@ impl Catalog<'_> {
     /// a `slot`, only those whose changes from that time may still wait in it.
     pub(in crate::source) async fn possibly_detached(
         self,
-        tables: impl IntoIterator<Item = u32>,
+        tables: impl IntoIterator<Item = Oid>,
         slot: Option<&str>,
-    ) -> Result<Vec<u32>, Failure> {
+    ) -> Result<Vec<Oid>, Failure> {
         let is_recent = slot.map_or_else(|| "true".to_owned(), is_recent);
         let sql = format!(
             "SELECT to_json(c.oid::bigint) FROM pg_class c WHERE c.oid = ANY ({}) AND NOT relispartition \
@@ -83,10 +84,10 @@ impl Catalog<'_> {
 impl Table {
     /// Whether a table with these column names and types may have been its partition. Either may have gained,
     /// lost or renamed columns since. This errs towards `true`, so it may only decide what to hide.
-    pub(in crate::source) fn may_be_root_of(&self, columns: &[(&str, u32)]) -> bool {
+    pub(in crate::source) fn may_be_root_of(&self, columns: &[(&str, Oid)]) -> bool {
         let own = Vec::from_iter(self.columns.iter().filter(|it| !it.generated));
-        let is_own = |(name, _): &(&str, u32)| self.column(name).is_some();
-        let has_all = |names: &[(&str, u32)]| {
+        let is_own = |(name, _): &(&str, Oid)| self.column(name).is_some();
+        let has_all = |names: &[(&str, Oid)]| {
             let is_among = |name: &str| names.iter().any(|it| it.0 == name);
             own.iter().all(|it| is_among(&it.name))
         };
@@ -103,21 +104,37 @@ mod tests {
 
     #[test]
     fn a_root_may_have_gained_lost_or_renamed_columns() {
-        let column = |(name, type_oid): (&str, u32)| Column {
+        let column = |(name, type_oid): (&str, Oid)| Column {
             name: name.to_owned(),
             type_oid,
             ..Column::default()
         };
         let root = Table {
-            columns: [("id", 23), ("ssn", 25), ("note", 25)].map(column).into(),
+            columns: [("id", Oid(23)), ("ssn", Oid(25)), ("note", Oid(25))]
+                .map(column)
+                .into(),
             ..Table::default()
         };
         for (columns, expected) in [
-            (&[("id", 23), ("ssn", 25)][..], true),
-            (&[("note", 25), ("id", 23), ("ssn", 25), ("more", 16)], true),
-            (&[("id", 23), ("tax", 25), ("note", 25)], true),
-            (&[("id", 23), ("tax", 20), ("note", 25)], false),
-            (&[("a", 23), ("b", 25), ("c", 25)], false),
+            (&[("id", Oid(23)), ("ssn", Oid(25))][..], true),
+            (
+                &[
+                    ("note", Oid(25)),
+                    ("id", Oid(23)),
+                    ("ssn", Oid(25)),
+                    ("more", Oid(16)),
+                ],
+                true,
+            ),
+            (
+                &[("id", Oid(23)), ("tax", Oid(25)), ("note", Oid(25))],
+                true,
+            ),
+            (
+                &[("id", Oid(23)), ("tax", Oid(20)), ("note", Oid(25))],
+                false,
+            ),
+            (&[("a", Oid(23)), ("b", Oid(25)), ("c", Oid(25))], false),
         ] {
             assert_eq!(root.may_be_root_of(columns), expected, "{columns:?}");
         }

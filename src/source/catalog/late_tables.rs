@@ -18,6 +18,7 @@ use serde::Deserialize;
 
 use super::{Catalog, Member, Publication, Table, oid_array, with_descendants};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::{LockTimeout, is_refusal, literal};
@@ -27,8 +28,8 @@ use crate::postgres::{LockTimeout, is_refusal, literal};
 #[derive(Debug, Deserialize)]
 pub(crate) struct LateTable {
     /// OID of the catalog row that publishes it; adding the table again creates another.
-    pub(crate) membership: u32,
-    pub(crate) oid: u32,
+    pub(crate) membership: Oid,
+    pub(crate) oid: Oid,
     pub(crate) label: String,
     /// It was added to an existing publication at a time that the slot has not passed yet.
     pub(crate) recent: bool,
@@ -50,7 +51,7 @@ fn added_after_creation<'a>(
     publication: &'a Publication,
     tables: &'a [Table],
 ) -> Vec<(&'a Member, &'a Table)> {
-    let was_named_before = |oid: &u32, member: &Member| {
+    let was_named_before = |oid: &Oid, member: &Member| {
         publication
             .tables
             .get(oid)
@@ -191,7 +192,7 @@ mod tests {
             let publication = Publication {
                 tables: named
                     .iter()
-                    .map(|(table, oid)| (*table, member(*oid)))
+                    .map(|(table, oid)| (Oid(*table), member(*oid)))
                     .collect(),
                 schemas: schema
                     .iter()
@@ -203,7 +204,7 @@ mod tests {
             let found = added_after_creation(&publication, &tables);
             let mut found: Vec<_> = found
                 .iter()
-                .map(|(it, table)| (it.oid, table.oid))
+                .map(|(member, table)| (member.oid.0, table.oid.0))
                 .collect();
             found.sort_unstable();
             assert_eq!(found, expected, "{named:?} {schema:?}");

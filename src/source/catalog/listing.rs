@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::{Catalog, Publication, Selection, Table};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::{SourceConnector, TableFilter};
 use crate::postgres::Session;
 
@@ -13,7 +14,7 @@ pub(crate) struct CatalogListing {
     /// All tables of the database, also foreign ones. None is described.
     pub(super) tables: Vec<Table>,
     /// The selected tables, by OID.
-    pub(super) described: HashMap<u32, Table>,
+    pub(super) described: HashMap<Oid, Table>,
     publications: Vec<Publication>,
     /// The name of the publication, if only one was read.
     only_publication: Option<String>,

@@ -28,12 +28,14 @@ pub(crate) mod tests;
 mod type_members;
 mod types;
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use serde::de::DeserializeOwned;
 use tokio_postgres::SimpleQueryRow;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::TableFilter;
 use crate::postgres::{LockWait, Session, literal};
 pub(crate) use changes::members_checksum;
@@ -150,15 +152,15 @@ impl<'a> Catalog<'a> {
     }
 
     /// A table, followed by those that it is a partition or child of, highest OID first. None is described.
-    pub(crate) async fn lineage(self, oid: u32) -> Result<Vec<Table>, Failure> {
+    pub(crate) async fn lineage(self, oid: Oid) -> Result<Vec<Table>, Failure> {
         let condition = is_in_tree(&with_ancestors(&oid_array([oid])));
         let mut tables = self.read_tables(&select(LISTED, &condition)).await?;
-        tables.sort_by_key(|table| (table.oid != oid, u32::MAX - table.oid));
+        tables.sort_by_key(|table| (table.oid != oid, Reverse(table.oid)));
         Ok(tables)
     }
 
     /// Describes these tables in this order, without those that are gone.
-    pub(crate) async fn tables(self, oids: &[u32]) -> Result<Vec<Table>, Failure> {
+    pub(crate) async fn tables(self, oids: &[Oid]) -> Result<Vec<Table>, Failure> {
         let mut tables = HashMap::new();
         let mut unlisted = Vec::new();
         for &oid in oids {
@@ -176,7 +178,7 @@ impl<'a> Catalog<'a> {
         Ok(oids.iter().filter_map(|oid| tables.remove(oid)).collect())
     }
 
-    fn listed_table(self, oid: u32) -> Option<&'a Table> {
+    fn listed_table(self, oid: Oid) -> Option<&'a Table> {
         self.listing?.described.get(&oid)
     }
 
@@ -286,7 +288,7 @@ fn is_in_tree(query: &str) -> String {
 }
 
 /// An SQL array.
-pub(crate) fn oid_array(oids: impl IntoIterator<Item = u32>) -> String {
+pub(crate) fn oid_array(oids: impl IntoIterator<Item = Oid>) -> String {
     let oids: Vec<String> = oids.into_iter().map(|oid| oid.to_string()).collect();
     format!("'{{{}}}'::oid[]", oids.join(","))
 }

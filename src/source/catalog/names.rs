@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::{Catalog, Table, oid_array};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 
 const ATTEMPT: &str = "list the names of all tables";
 
@@ -53,7 +53,7 @@ impl Catalog<'_> {
     pub(crate) async fn column_names(
         self,
         tables: &[Table],
-    ) -> Result<HashMap<u32, Vec<String>>, Failure> {
+    ) -> Result<HashMap<Oid, Vec<String>>, Failure> {
         let mut names = HashMap::new();
         let mut unlisted = Vec::new();
         for table in tables {
@@ -69,7 +69,7 @@ impl Catalog<'_> {
              WHERE attrelid = ANY ({}) AND attnum > 0 AND NOT attisdropped GROUP BY attrelid",
             oid_array(unlisted)
         );
-        let rows: Vec<(u32, Vec<String>)> = self.json(ATTEMPT, &sql).await?;
+        let rows: Vec<(Oid, Vec<String>)> = self.json(ATTEMPT, &sql).await?;
         names.extend(rows);
         Ok(names)
     }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{Catalog, Column, Table, oid_array, with_ancestors, with_descendants};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::{LockWait, literal};
@@ -24,7 +24,7 @@ pub(crate) struct Publication {
     pub(crate) owned: bool,
     pub(crate) all_tables: bool,
     /// The tables of its `EXCEPT` clause, which also stand for their partitions.
-    pub(crate) exceptions: HashSet<u32>,
+    pub(crate) exceptions: HashSet<Oid>,
     pub(crate) via_root: bool,
     pub(crate) inserts: bool,
     pub(crate) updates: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Publication {
     /// It publishes stored generated columns, which Postgres 18 can.
     pub(crate) generated_columns: bool,
     /// The tables that it names itself, by OID.
-    pub(crate) tables: HashMap<u32, Member>,
+    pub(crate) tables: HashMap<Oid, Member>,
     pub(crate) schemas: HashMap<String, Member>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Publication {
 #[serde(default)]
 pub(crate) struct Member {
     /// Adding the table again creates another row.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// The transaction and the command that added it.
     pub(crate) xid: Xid,
     pub(crate) command: u32,
@@ -243,7 +243,7 @@ impl Catalog<'_> {
     pub(crate) async fn publication_for_table(
         self,
         connector: &SourceConnector,
-        oid: u32,
+        oid: Oid,
     ) -> Result<Publication, Failure> {
         self.publication_for_tables(connector, &[oid]).await
     }
@@ -252,7 +252,7 @@ impl Catalog<'_> {
     pub(crate) async fn publication_for_tables(
         self,
         connector: &SourceConnector,
-        oids: &[u32],
+        oids: &[Oid],
     ) -> Result<Publication, Failure> {
         let own = oid_array(oids.iter().copied());
         let relatives = format!(
@@ -275,7 +275,7 @@ impl Catalog<'_> {
         self,
         publication: &Publication,
         tables: &[Table],
-    ) -> Result<HashMap<u32, String>, Failure> {
+    ) -> Result<HashMap<Oid, String>, Failure> {
         let wait = LockWait::within_query_timeout(self.session);
         self.row_filters_within(wait, publication, tables).await
     }
@@ -286,13 +286,13 @@ impl Catalog<'_> {
         wait: LockWait,
         publication: &Publication,
         tables: &[Table],
-    ) -> Result<HashMap<u32, String>, Failure> {
+    ) -> Result<HashMap<Oid, String>, Failure> {
         const ATTEMPT: &str = "read the row filters";
         let senders = tables
             .iter()
             .flat_map(|table| table.published_as(publication.via_root));
         let filtered = senders.filter(|sender| publication.has_row_filter(sender));
-        let oids: Vec<u32> = filtered.map(|sender| sender.oid).collect();
+        let oids: Vec<Oid> = filtered.map(|sender| sender.oid).collect();
         if oids.is_empty() {
             return Ok(HashMap::new());
         }
@@ -303,7 +303,7 @@ impl Catalog<'_> {
             literal(&publication.name),
             oid_array(oids.iter().copied())
         );
-        let filters: Vec<(u32, Option<String>)> = self.json_with_locks(wait, ATTEMPT, &sql).await?;
+        let filters: Vec<(Oid, Option<String>)> = self.json_with_locks(wait, ATTEMPT, &sql).await?;
         let filters = filters.into_iter();
         let filters: HashMap<_, _> = filters.filter_map(|(oid, sql)| Some((oid, sql?))).collect();
         // A table that a migration has taken out of the publication must not be read without its filter.

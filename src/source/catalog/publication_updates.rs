@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::Catalog;
 use super::changes::STATISTICS_RESET;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::{epoch_microseconds, literal};
 
@@ -24,7 +25,7 @@ pub(crate) struct PublicationRows {
     /// A hash of the row of the connector's publication, without its owner.
     pub(crate) settings: i32,
     /// By the OID of each publication, the transaction that has written its row.
-    pub(crate) xids: BTreeMap<u32, Xid>,
+    pub(crate) xids: BTreeMap<Oid, Xid>,
 }
 
 /// Only a role with `pg_read_all_stats` sees the state of another role's session, but every role sees its locks.

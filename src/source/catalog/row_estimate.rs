@@ -2,6 +2,7 @@
 
 use super::{Catalog, oid_array};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 
 const ATTEMPT: &str = "estimate the rows of the tables";
 
@@ -14,7 +15,7 @@ const ROW_BYTES: &str = "(SELECT 28 + coalesce(sum(CASE WHEN attlen > 0 THEN att
 impl Catalog<'_> {
     /// Returns the estimated sum of the rows that these tables store themselves, so list each partition.
     /// Without statistics, the estimate is rather too high. The session must not be in a transaction.
-    pub(crate) async fn estimated_rows(self, oids: &[u32]) -> Result<u64, Failure> {
+    pub(crate) async fn estimated_rows(self, oids: &[Oid]) -> Result<u64, Failure> {
         let sums: Vec<u64> = match self.json(ATTEMPT, &query(oids, FILE_PAGES)).await {
             Ok(sums) => sums,
             // The size of a file needs a lock, which a migration may hold. Any other error recurs.
@@ -26,7 +27,7 @@ impl Catalog<'_> {
 
 /// `reltuples` needs an `ANALYZE`, and the cumulative statistics are empty after a crash or an upgrade, and on
 /// a replica. If both have fewer rows than the table has `pages`, the pages decide.
-fn query(oids: &[u32], pages: &str) -> String {
+fn query(oids: &[Oid], pages: &str) -> String {
     format!(
         "SET LOCAL lock_timeout = '200ms'; \
          SELECT coalesce(sum(CASE WHEN counted >= pages THEN counted \

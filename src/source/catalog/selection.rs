@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{Catalog, Table};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::TableFilter;
 
 /// What a connector's lists select.
 #[derive(Debug, Default)]
 pub(in crate::source) struct Selection {
     /// The outbox tables, without partitions of one: the root stands for them.
-    pub(in crate::source) tables: Vec<u32>,
+    pub(in crate::source) tables: Vec<Oid>,
     /// For each table that is selected only because it inherits from another, that table.
-    pub(in crate::source) parents: HashMap<u32, TableName>,
+    pub(in crate::source) parents: HashMap<Oid, TableName>,
     /// Selected tables whose rows no publication can send. A partition or child has its outbox table.
-    pub(in crate::source) unpublishable: BTreeMap<u32, Option<u32>>,
+    pub(in crate::source) unpublishable: BTreeMap<Oid, Option<Oid>>,
     /// All tables of the database.
-    pub(in crate::source) existing: HashSet<u32>,
+    pub(in crate::source) existing: HashSet<Oid>,
     /// Those that an exclude list names, each with whether it is a partition.
-    pub(in crate::source) excluded: BTreeMap<u32, (TableName, bool)>,
+    pub(in crate::source) excluded: BTreeMap<Oid, (TableName, bool)>,
 }
 
 impl Catalog<'_> {
@@ -44,7 +44,7 @@ impl Catalog<'_> {
 
 impl Selection {
     pub(in crate::source) fn new(filter: &TableFilter, catalog: &[Table]) -> Self {
-        let excluded_roots: HashSet<u32> = catalog
+        let excluded_roots: HashSet<Oid> = catalog
             .iter()
             .filter(|table| table.partitioned && filter.excludes_partitions_of(&table.name))
             .map(|table| table.oid)
@@ -64,7 +64,7 @@ impl Selection {
             }
             filter.takes(&table.name)
         };
-        let listed: HashMap<u32, &TableName> = catalog
+        let listed: HashMap<Oid, &TableName> = catalog
             .iter()
             .filter(|table| !table.is_unpublishable && takes(table))
             .map(|table| (table.oid, &table.name))
@@ -107,6 +107,10 @@ mod tests {
     use crate::config::Pattern;
     use crate::source::catalog::tests::tree;
 
+    fn numbers(selection: &Selection) -> Vec<u32> {
+        selection.tables.iter().map(|oid| oid.0).collect()
+    }
+
     #[test]
     fn a_root_stands_for_its_partitions_and_children_follow_their_parent() {
         for (include, tables, children) in [
@@ -121,7 +125,7 @@ mod tests {
             };
             filter.tables.include = vec![Pattern::new(include).unwrap()];
             let selection = Selection::new(&filter, &tree());
-            assert_eq!(selection.tables, tables, "{include}");
+            assert_eq!(numbers(&selection), tables, "{include}");
             assert_eq!(selection.parents.len(), children, "{include}");
         }
     }
@@ -153,7 +157,7 @@ mod tests {
                 .exclude
                 .extend(exclude.map(|text| Pattern::new(text).unwrap()));
             assert_eq!(
-                Selection::new(&filter, &tree()).tables,
+                numbers(&Selection::new(&filter, &tree())),
                 tables,
                 "{include:?}"
             );

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{Catalog, oid_array};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::LockWait;
 
 const LOCK_WAIT: Duration = Duration::from_secs(2);
@@ -14,7 +15,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(2);
 /// The files of a table that holds rows.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Storage {
-    oid: u32,
+    oid: Oid,
     pub(crate) bytes: u64,
     pub(crate) toast_bytes: u64,
     /// The columns whose values can be large enough to be stored out of line.
@@ -33,8 +34,8 @@ impl Catalog<'_> {
     /// By OID. Reading a size locks the table for a moment.
     pub(crate) async fn storage(
         self,
-        oids: impl IntoIterator<Item = u32>,
-    ) -> Result<HashMap<u32, Storage>, Failure> {
+        oids: impl IntoIterator<Item = Oid>,
+    ) -> Result<HashMap<Oid, Storage>, Failure> {
         let sql = format!(
             "SELECT to_json(t) FROM (SELECT {FIELDS} FROM pg_class c WHERE oid = ANY ({})) t",
             oid_array(oids)

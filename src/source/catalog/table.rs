@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use serde::Deserialize;
 
 use crate::common::diagnostic::Step;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::Xid;
 use crate::config::TableFilter;
 use crate::postgres::identifier;
 
 /// The transaction that last gave a table its name or its owner, and that owner.
-pub(crate) type Renamed = (Xid, u32);
+pub(crate) type Renamed = (Xid, Oid);
 
 /// First version that does not accept a replica identity with an unpublished generated column.
 const STRICT_IDENTITY_SINCE: u32 = 18;
@@ -21,7 +21,7 @@ const STRICT_IDENTITY_SINCE: u32 = 18;
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Table {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) name: TableName,
     pub(crate) partitioned: bool,
     pub(crate) is_foreign: bool,
@@ -34,12 +34,12 @@ pub(crate) struct Table {
     /// Our role may alter it.
     pub(crate) owned: bool,
     /// Its direct parents, and whether it is being detached concurrently.
-    pub(crate) inherits: Vec<(u32, bool)>,
+    pub(crate) inherits: Vec<(Oid, bool)>,
     /// Tables that it is a partition of, nearest first.
-    pub(crate) ancestors: Vec<u32>,
+    pub(crate) ancestors: Vec<Oid>,
     pub(crate) ancestor_names: Vec<TableName>,
     /// Tables that it inherits from by `INHERITS`, at any depth, highest OID first.
-    pub(crate) parents: Vec<u32>,
+    pub(crate) parents: Vec<Oid>,
     pub(crate) is_described: bool,
     /// `relreplident`.
     pub(crate) identity: char,
@@ -75,7 +75,7 @@ pub(crate) struct Column {
     pub(crate) name: String,
     /// `attnum`, which a rename does not change.
     pub(crate) number: i16,
-    pub(crate) type_oid: u32,
+    pub(crate) type_oid: Oid,
     pub(crate) type_modifier: i32,
     pub(crate) generated: bool,
     /// It is generated, and not virtual.
@@ -303,7 +303,7 @@ impl Table {
     }
 }
 
-fn positions(tables: &[Table]) -> HashMap<u32, usize> {
+fn positions(tables: &[Table]) -> HashMap<Oid, usize> {
     tables.iter().map(|table| table.oid).zip(0..).collect()
 }
 
@@ -345,7 +345,7 @@ pub(super) fn assemble(mut tables: Vec<Table>) -> Vec<Table> {
     let mut described: Vec<Table> = described.cloned().collect();
     let positions = positions(&described);
     tables.sort_by_cached_key(|table| {
-        let path: Vec<u32> = table.ancestors.iter().rev().copied().collect();
+        let path: Vec<Oid> = table.ancestors.iter().rev().copied().collect();
         (path.len(), path, table.oid)
     });
     for table in &tables {

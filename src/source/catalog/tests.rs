@@ -2,16 +2,16 @@
 
 use super::table::{Key, assemble, link};
 use super::{Column, Member, Publication, Table};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 
 fn table(oid: u32, schema: &str, partitioned: bool, parents: &[u32]) -> Table {
     Table {
-        oid,
+        oid: Oid(oid),
         name: TableName::new(schema, format!("t{oid}")),
         partitioned,
         identity: 'd',
         is_described: true,
-        inherits: parents.iter().map(|oid| (*oid, false)).collect(),
+        inherits: parents.iter().map(|oid| (Oid(*oid), false)).collect(),
         ..Table::default()
     }
 }
@@ -27,7 +27,7 @@ pub(crate) fn tree() -> Vec<Table> {
         table(12, "b", false, &[10]),
         table(13, "c", false, &[11]),
         Table {
-            inherits: vec![(10, true)],
+            inherits: vec![(Oid(10), true)],
             ..table(14, "d", false, &[])
         },
     ])
@@ -35,19 +35,22 @@ pub(crate) fn tree() -> Vec<Table> {
 
 pub(crate) fn member(oid: u32) -> Member {
     Member {
-        oid,
+        oid: Oid(oid),
         ..Member::default()
     }
 }
 
 pub(crate) fn publication(tables: impl IntoIterator<Item = u32>) -> Publication {
     Publication {
-        tables: tables.into_iter().map(|oid| (oid, member(1))).collect(),
+        tables: tables
+            .into_iter()
+            .map(|oid| (Oid(oid), member(1)))
+            .collect(),
         ..Publication::default()
     }
 }
 
-fn described(oid: u32) -> Table {
+fn described(oid: Oid) -> Table {
     let mut tables = assemble(tree()).into_iter();
     tables.find(|table| table.oid == oid).unwrap()
 }
@@ -65,12 +68,12 @@ fn key(columns: &[&str]) -> Key {
 
 #[test]
 fn partitions_and_children_find_their_trees() {
-    assert_eq!(described(3).parents, [2, 1]);
-    assert_eq!(described(13).ancestors, [11, 10]);
-    assert!(described(3).ancestors.is_empty() && described(13).parents.is_empty());
-    assert!(described(14).ancestors.is_empty() && described(1).partitions.is_empty());
-    let leaves: Vec<u32> = described(10).leaves().map(|leaf| leaf.oid).collect();
-    assert_eq!(leaves, [12, 13]);
+    assert_eq!(described(Oid(3)).parents, [Oid(2), Oid(1)]);
+    assert_eq!(described(Oid(13)).ancestors, [Oid(11), Oid(10)]);
+    assert!(described(Oid(3)).ancestors.is_empty() && described(Oid(13)).parents.is_empty());
+    assert!(described(Oid(14)).ancestors.is_empty() && described(Oid(1)).partitions.is_empty());
+    let leaves: Vec<Oid> = described(Oid(10)).leaves().map(|leaf| leaf.oid).collect();
+    assert_eq!(leaves, [Oid(12), Oid(13)]);
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn a_publication_sends_leaves_or_their_topmost_published_ancestor() {
                 ..publication(tables.iter().copied())
             };
             let sent = tree().into_iter().filter(|it| publication.sends(it));
-            let sent: Vec<u32> = sent.map(|table| table.oid).collect();
+            let sent: Vec<u32> = sent.map(|table| table.oid.0).collect();
             assert_eq!(sent, expected, "{tables:?} {schema} {via_root}");
         }
     }

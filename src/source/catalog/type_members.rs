@@ -7,17 +7,18 @@ use serde::Deserialize;
 
 use super::{Catalog, Table, oid_array};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 
 /// What the text of an enum's or a composite type's values depends on.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TypeMembers {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) is_enum: bool,
     /// Oldest first, an enum's labels, or for each attribute of a composite type whether it was dropped. The text has
     /// no names of attributes, and Postgres rejects another type for an attribute while a column stores it.
     pub(crate) members: Vec<String>,
     /// The OIDs of the columns' types that are this type, or contain it.
-    pub(crate) used_by: Vec<u32>,
+    pub(crate) used_by: Vec<Oid>,
 }
 
 /// A member of `WITH RECURSIVE` named `contained`. It pairs each `root` that the query `types` returns with the `id`

@@ -13,6 +13,7 @@ use tokio_postgres::types::Type;
 
 use super::{Catalog, Table, oid_array};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::literal;
 use crate::source::pgoutput::TypeName;
 use crate::source::row::{PgType, PgTypeKind, Relation};
@@ -42,19 +43,19 @@ const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
 
 #[derive(Debug, Deserialize)]
 struct TypeRow {
-    oid: u32,
+    oid: Oid,
     schema: String,
     name: String,
     class: char,
-    base: u32,
+    base: Oid,
     modifier: i32,
-    element: u32,
+    element: Oid,
     labels: Vec<String>,
     is_in_search_path: bool,
 }
 
 /// Some types, with their base and element types.
-pub(in crate::source) struct Types(HashMap<u32, TypeRow>);
+pub(in crate::source) struct Types(HashMap<Oid, TypeRow>);
 
 pub(super) struct ColumnType {
     pub(super) pg_type: Arc<PgType>,
@@ -70,7 +71,7 @@ impl Catalog<'_> {
         self,
         attempt: &str,
         relation: &Relation,
-        names: &HashMap<u32, TypeName>,
+        names: &HashMap<Oid, TypeName>,
         table: &Table,
     ) -> Result<Vec<ColumnType>, Failure> {
         let oids = || relation.columns.iter().map(|column| column.type_oid);
@@ -111,7 +112,7 @@ impl Types {
     pub(super) fn of_columns(
         &self,
         relation: &Relation,
-        names: &HashMap<u32, TypeName>,
+        names: &HashMap<Oid, TypeName>,
         table: &Table,
     ) -> Result<Vec<ColumnType>, Failure> {
         let mut found = Vec::new();
@@ -132,7 +133,7 @@ impl Types {
         Ok(found)
     }
 
-    fn resolve(&self, oid: u32, depth: u32) -> Result<Option<Arc<PgType>>, Failure> {
+    fn resolve(&self, oid: Oid, depth: u32) -> Result<Option<Arc<PgType>>, Failure> {
         let Some(row) = self.0.get(&oid) else {
             return Ok(None);
         };
@@ -152,7 +153,7 @@ impl Types {
             'r' => PgTypeKind::Range,
             'm' => PgTypeKind::Multirange,
             'p' => PgTypeKind::Pseudo,
-            _ if row.element != 0 => PgTypeKind::Array(inner(row.element)?),
+            _ if row.element != Oid::INVALID => PgTypeKind::Array(inner(row.element)?),
             _ => PgTypeKind::Base,
         };
         Ok(Some(Arc::new(PgType {
@@ -166,7 +167,7 @@ impl Types {
     /// A domain that reads the text of a type which the catalog lacks. `successor` is the column as it is now.
     fn substitute(
         &self,
-        oid: u32,
+        oid: Oid,
         name: Option<&TypeName>,
         successor: Option<&super::Column>,
     ) -> Result<Arc<PgType>, Failure> {
@@ -196,7 +197,7 @@ impl Types {
     }
 
     /// The type under all domains, and its modifier.
-    fn root(&self, oid: u32, modifier: i32) -> Option<(&TypeRow, i32)> {
+    fn root(&self, oid: Oid, modifier: i32) -> Option<(&TypeRow, i32)> {
         let row = self.0.get(&oid)?;
         match row.class {
             'd' => self.root(row.base, modifier.max(row.modifier)),
@@ -216,10 +217,11 @@ impl Types {
 
 /// Postgres names an array after its element, with a leading underscore. Another type can have one too.
 fn is_array(name: Option<&TypeName>, successor: Option<&TypeRow>) -> bool {
-    let is_underscored_scalar = |row: &TypeRow| row.element == 0 && row.name.starts_with('_');
+    let is_underscored_scalar =
+        |row: &TypeRow| row.element == Oid::INVALID && row.name.starts_with('_');
     match name {
         Some(name) => name.name.starts_with('_') && !successor.is_some_and(is_underscored_scalar),
-        None => successor.is_some_and(|row| row.element != 0),
+        None => successor.is_some_and(|row| row.element != Oid::INVALID),
     }
 }
 
@@ -229,7 +231,7 @@ pub(in crate::source) fn text_type() -> Arc<PgType> {
 
 fn built_in(pg_type: &Type, kind: PgTypeKind) -> Arc<PgType> {
     Arc::new(PgType {
-        oid: pg_type.oid(),
+        oid: Oid(pg_type.oid()),
         schema: pg_type.schema().to_owned(),
         name: pg_type.name().to_owned(),
         kind,

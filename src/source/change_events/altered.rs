@@ -21,6 +21,7 @@ use tracing::info;
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
@@ -34,7 +35,7 @@ pub(crate) struct ChangedTables {
     connector: SourceConnector,
     routing: RouteTable,
     /// The tables that can have an incremental snapshot.
-    incremental: HashSet<u32>,
+    incremental: HashSet<Oid>,
     /// What was hidden when the snapshot began.
     listing: LastListing,
     /// The tables that have changed.
@@ -42,14 +43,14 @@ pub(crate) struct ChangedTables {
     /// The transaction of the exported snapshot has ended.
     reads_latest: bool,
     /// The tables and partitions whose rows the snapshot lacks.
-    unread: BTreeSet<u32>,
+    unread: BTreeSet<Oid>,
 }
 
 impl ChangedTables {
     pub(crate) fn new(
         connector: SourceConnector,
         routing: RouteTable,
-        incremental: HashSet<u32>,
+        incremental: HashSet<Oid>,
         listing: LastListing,
     ) -> Self {
         Self {
@@ -63,7 +64,7 @@ impl ChangedTables {
         }
     }
 
-    pub(super) fn take_unread(&mut self) -> BTreeSet<u32> {
+    pub(super) fn take_unread(&mut self) -> BTreeSet<Oid> {
         std::mem::take(&mut self.unread)
     }
 
@@ -153,7 +154,7 @@ impl ChangedTables {
             return Ok(());
         }
         let described = statements(&session, &self.connector).await?.into_iter();
-        let mut described: HashMap<u32, _> = described.map(|it| (it.0.oid, it)).collect();
+        let mut described: HashMap<Oid, _> = described.map(|it| (it.0.oid, it)).collect();
         // Read last, so that no statement is from after a loss that this does not show.
         let losses = self.listing.losses(&session, &self.connector, self.routing);
         let losses = losses.await?;

@@ -4,7 +4,7 @@
 //!
 //! A rename stops nothing, because the new name is a new topic, which needs a snapshot anyway.
 
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{Pattern, Renamed, SourceConnector};
 use crate::offset::Own;
 use crate::source::{Inventory, RouteTable, TableRouting};
@@ -44,7 +44,7 @@ impl Deselected {
         inventory: &Inventory,
     ) -> Self {
         let mut found = Self::default();
-        let is_renamed = |oid: u32| inventory.renamed.iter().any(|table| table.oid == oid);
+        let is_renamed = |oid: Oid| inventory.renamed.iter().any(|table| table.oid == oid);
         let selected = inventory.own.iter().filter_map(|(oid, own)| match own {
             Own::Table(name) if !is_renamed(*oid) => Some(name.to_string()),
             _ => None,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::altered::ChangedTables;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::FullXid;
 use crate::postgres::row::OwnedTuple;
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
@@ -66,7 +67,7 @@ impl ChangeSnapshot {
     }
 
     /// The tables and partitions that were left out since the last call.
-    pub(crate) fn take_unread(&mut self) -> BTreeSet<u32> {
+    pub(crate) fn take_unread(&mut self) -> BTreeSet<Oid> {
         let changed = self.changed.as_mut();
         changed.map_or_else(BTreeSet::new, ChangedTables::take_unread)
     }

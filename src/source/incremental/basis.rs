@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::postgres::{LockTimeout, Session};
 use crate::source::catalog::{Catalog, Publication, Table, Types, oid_array, with_descendants};
@@ -16,7 +17,7 @@ const LIMITS: &str = "SET statement_timeout = '30s'; \
     SET idle_in_transaction_session_timeout = '10s'; SET jit = off";
 
 /// A column's name, type, type modifier and collation.
-pub(super) type Attribute = (String, u32, i32, u32);
+pub(super) type Attribute = (String, Oid, i32, Oid);
 
 /// The value of [`definition`] for one table.
 pub(super) struct PlannedDefinition {
@@ -27,7 +28,7 @@ pub(super) struct PlannedDefinition {
 
 pub(crate) struct PlanBasis {
     /// By the OID of their table.
-    pub(super) definitions: HashMap<u32, PlannedDefinition>,
+    pub(super) definitions: HashMap<Oid, PlannedDefinition>,
     /// It has only the members that concern these tables.
     pub(super) publication: Publication,
     /// Those that still exist.
@@ -41,7 +42,7 @@ impl PlanBasis {
     pub(crate) async fn read(
         session: &Session,
         connector: &SourceConnector,
-        oids: &[u32],
+        oids: &[Oid],
     ) -> Result<Self, Failure> {
         // Read first, so that a change during any later query leads to another plan.
         let sql = format!(
@@ -51,7 +52,7 @@ impl PlanBasis {
             oid_array(oids.iter().copied())
         );
         let catalog = Catalog::new(session);
-        let rows: Vec<(u32, String, bool)> = catalog.json(ATTEMPT, &sql).await?;
+        let rows: Vec<(Oid, String, bool)> = catalog.json(ATTEMPT, &sql).await?;
         let mut definitions = HashMap::new();
         let mut is_standby = false;
         for (oid, text, is_in_recovery) in rows {

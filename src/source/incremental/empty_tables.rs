@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use tracing::debug;
 
+use crate::common::table::Oid;
 use crate::postgres::{LockTimeout, Session};
 use crate::source::tables::CapturedTable;
 
@@ -14,7 +15,7 @@ use crate::source::tables::CapturedTable;
 pub(super) async fn find_empty_parts(
     session: &Session,
     table: &mut CapturedTable,
-    known: &BTreeSet<u32>,
+    known: &BTreeSet<Oid>,
 ) {
     // pg_partman creates each partition as a table, and then attaches it.
     if known.contains(&table.origin.oid) {
@@ -33,7 +34,7 @@ pub(super) async fn find_empty_parts(
 
 /// Whether the table's file is empty, so that no open transaction has written a row either. `false` if the
 /// table is locked, because the listing waits for this query.
-async fn has_empty_file(session: &Session, oid: u32) -> bool {
+async fn has_empty_file(session: &Session, oid: Oid) -> bool {
     let timeout = LockTimeout::Long.for_transaction();
     let sql = format!(
         "{timeout}; SELECT count(*) FROM pg_class \
@@ -41,6 +42,6 @@ async fn has_empty_file(session: &Session, oid: u32) -> bool {
     );
     let found = session.number::<u64>("read a table's size", &sql).await;
     found
-        .inspect_err(|failure| debug!(oid, "{failure}"))
+        .inspect_err(|failure| debug!(oid = oid.0, "{failure}"))
         .is_ok_and(|count| count > 0)
 }

@@ -53,6 +53,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::syntax::key_list::KeyTerms;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 use visibility::Visibility;
@@ -68,7 +69,7 @@ pub(crate) enum Wanted {
     /// An SQL condition.
     Where(String),
     /// Those of the partition with this OID.
-    Partition(u32),
+    Partition(Oid),
     /// Those of the keys in its [`Scan`], and a delete for each key without a row.
     Keys(KeyTerms),
 }

@@ -7,6 +7,7 @@
 use serde::Deserialize;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::{Session, literal};
 use crate::source::catalog::Catalog;
 
@@ -50,7 +51,7 @@ impl ColumnOrder {
     /// For each key column of a table's index.
     pub(super) async fn read(
         session: &Session,
-        oid: u32,
+        oid: Oid,
         index: &str,
     ) -> Result<Vec<Self>, Failure> {
         let sql = COLUMNS.replace("$1", &oid.to_string());

@@ -8,6 +8,7 @@
 use super::Key;
 use super::plan::{Plan, verify_access};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::{Connection, Doing, LockWait, Session, array, identifier, literal, number};
 use crate::source::catalog::{Catalog, Publication, Table, oid_array, with_descendants};
 use crate::source::tables::{CapturedTable, usable_key};
@@ -23,7 +24,7 @@ pub(crate) struct PartitionTree {
 }
 
 struct Partition {
-    oid: u32,
+    oid: Oid,
     /// An item of `FROM`.
     rows: String,
     /// SQL conditions.
@@ -34,7 +35,7 @@ struct Partition {
 /// A key, and the OID of the partition that it belongs to.
 pub(crate) struct LocatedKey {
     pub(crate) key: Key,
-    pub(crate) partition: Option<u32>,
+    pub(crate) partition: Option<Oid>,
 }
 
 /// The table through which the role reads the keys of `table`. A grant on a root does not extend to its partitions.
@@ -88,7 +89,7 @@ impl PartitionTree {
              FROM ({tree}) members ORDER BY oid <> {}, oid",
             table.oid
         );
-        let members: Vec<(u32, String)> = catalog.json(ATTEMPT, &sql).await?;
+        let members: Vec<(Oid, String)> = catalog.json(ATTEMPT, &sql).await?;
         let oids = Vec::from_iter(members.iter().map(|(oid, _)| *oid));
         let relatives = catalog.tables(&oids).await?;
         if relatives.first().is_none_or(|it| it.oid != table.oid) {
@@ -133,12 +134,12 @@ impl PartitionTree {
         })
     }
 
-    fn partition(&self, oid: u32) -> Option<&Partition> {
+    fn partition(&self, oid: Oid) -> Option<&Partition> {
         self.partitions.iter().find(|it| it.oid == oid)
     }
 
     /// A query for how many of the `keys` have a published row in the partition `oid`.
-    pub(super) fn count_rows(&self, plan: &Plan, oid: u32, keys: &[Key]) -> Option<String> {
+    pub(super) fn count_rows(&self, plan: &Plan, oid: Oid, keys: &[Key]) -> Option<String> {
         let partition = self.partition(oid)?;
         Some(format!(
             "SELECT count(*) FROM {} WHERE ({}) AND {}",

@@ -9,6 +9,7 @@ use super::{Key, Range, Wanted, key_of};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
@@ -21,7 +22,7 @@ use crate::source::snapshot::reject_row_security;
 use crate::source::tables::{CapturedTable, Exposure, usable_key};
 
 pub(crate) struct Plan {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// The columns of the stream. Its OID is 0, so that it has a binding of its own: the stream may still
     /// be at an older definition of the table.
     pub(crate) relation: Arc<Relation>,
@@ -133,7 +134,7 @@ impl Plan {
         {
             return Err(missing_usage(schema, user));
         }
-        relation.oid = 0;
+        relation.oid = Oid::INVALID;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
         let filter = catalog
@@ -273,7 +274,7 @@ impl Plan {
 
     /// Whether the stream's rows of `relation` have the same cells as a chunk's.
     pub(crate) fn fits(&self, relation: &Relation) -> bool {
-        fn layout(it: &Column) -> (&str, u32, i32) {
+        fn layout(it: &Column) -> (&str, Oid, i32) {
             (&it.name, it.type_oid, it.type_modifier)
         }
         relation
@@ -360,7 +361,7 @@ fn relation<'a>(
 }
 
 /// A condition for the rows of a partition, with which Postgres skips the other partitions.
-async fn partition_bounds(session: &Session, oid: u32) -> Result<String, Failure> {
+async fn partition_bounds(session: &Session, oid: Oid) -> Result<String, Failure> {
     let sql = format!(
         "SELECT coalesce(pg_get_partition_constraintdef(oid), 'true') FROM pg_class \
          WHERE oid = {oid} AND relispartition"
@@ -397,7 +398,7 @@ pub(super) fn missing_usage(schema: &str, user: &str) -> Failure {
 /// a `citext` key as text, while `ORDER BY` uses its own order.
 async fn search_path(
     session: &Session,
-    oid: u32,
+    oid: Oid,
     index: &str,
     user: &str,
 ) -> Result<String, Failure> {
@@ -425,7 +426,7 @@ async fn search_path(
 }
 
 /// A transaction holds its locks until queries see it. Its oldest id is the top-level one.
-fn writers(oid: u32) -> String {
+fn writers(oid: Oid) -> String {
     format!(
         "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
          SELECT (array_agg(transactionid::text ORDER BY age(transactionid) DESC))[1] FROM locks \

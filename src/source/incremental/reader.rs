@@ -13,6 +13,7 @@ use super::empty_tables::find_empty_parts;
 use super::plan::Plan;
 use super::{Chunk, LatestKeys, Range, Wanted};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
@@ -40,7 +41,7 @@ pub(crate) enum Command {
     /// `known` has the OIDs that the offset lists, if it has a list. `checked` is the listing of the publication's
     /// last check.
     List {
-        known: Option<BTreeSet<u32>>,
+        known: Option<BTreeSet<Oid>>,
         checked: Option<Box<CatalogListing>>,
     },
     /// For a table of the last list.

@@ -8,6 +8,7 @@ use super::partition_tree::LocatedKey;
 use super::plan::{Plan, missing_usage};
 use super::{Key, Wanted};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
 use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
@@ -171,7 +172,7 @@ impl KeySpeller {
     }
 
     /// How many of these spelled keys have no row in the partition `oid`.
-    pub(crate) async fn count_absent(&mut self, oid: u32, keys: &[Key]) -> Result<u64, Failure> {
+    pub(crate) async fn count_absent(&mut self, oid: Oid, keys: &[Key]) -> Result<u64, Failure> {
         const ATTEMPT: &str = "look up the keys";
         let tree = self.plan.tree.as_ref().ok_or_else(changed)?;
         if keys.is_empty() {

@@ -3,7 +3,7 @@ use std::collections::HashSet;
 use super::EntryTest;
 use super::hiding::hash;
 use super::unmatched::warnings;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{Renamed, SourceConnector};
 use crate::offset::HiddenNames;
 use crate::source::catalog::CatalogNames;
@@ -110,7 +110,7 @@ fn a_renamed_outbox_still_has_its_former_name() {
     ]);
     assert_eq!(unmatched(&connector).len(), 2);
     let renamed = Renamed {
-        oid: 1,
+        oid: Oid(1),
         before: TableName::new("public", "old"),
         now: TableName::new("public", "outbox"),
     };

@@ -10,7 +10,7 @@ pub(crate) mod streamed;
 use std::ops::Range;
 
 use super::row::{Relation, ReplicationOrigin};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::protocol::text_span;
 use crate::postgres::row::{Column, Span};
 use crate::postgres::{Cursor, Malformed};
@@ -46,14 +46,14 @@ pub(crate) enum Message {
     /// A row was inserted.
     Insert {
         /// Oid of the table.
-        relation: u32,
+        relation: Oid,
         /// The row.
         new_spans: Range<usize>,
     },
     /// A row was updated.
     Update {
         /// Oid of the table.
-        relation: u32,
+        relation: Oid,
         /// The old key or the old row, if sent.
         old_spans: Option<Range<usize>>,
         /// The new row.
@@ -62,12 +62,12 @@ pub(crate) enum Message {
     /// A row was deleted. Its old key or old row is at the end of the list of spans.
     Delete {
         /// Oid of the table.
-        relation: u32,
+        relation: Oid,
     },
     /// Tables were truncated together.
     Truncate {
         /// Oids of the tables.
-        relations: Vec<u32>,
+        relations: Vec<Oid>,
     },
     /// A logical message.
     Logical {
@@ -87,7 +87,7 @@ pub(crate) enum Message {
 /// The content of a [`Message::Type`]. For a domain, the name is that of its base type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TypeName {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) schema: String,
     pub(crate) name: String,
 }
@@ -148,10 +148,10 @@ pub(crate) fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Result<Message, Pars
 }
 
 /// The table of a Relation, Insert, Update or Delete message, without parsing the rest.
-pub(super) fn table_of(message: &[u8]) -> Option<u32> {
+pub(super) fn table_of(message: &[u8]) -> Option<Oid> {
     match message {
         [b'R' | b'I' | b'U' | b'D', body @ ..] => {
-            body.first_chunk().copied().map(u32::from_be_bytes)
+            body.first_chunk().copied().map(u32::from_be_bytes).map(Oid)
         }
         _ => None,
     }
@@ -174,7 +174,7 @@ pub(super) fn parse_type(body: &[u8]) -> Option<TypeName> {
 
 fn type_name(cursor: &mut Cursor<'_>) -> Result<TypeName, Malformed> {
     Ok(TypeName {
-        oid: cursor.u32("the oid of Type")?,
+        oid: cursor.oid("the oid of Type")?,
         schema: schema_name(cursor.text("the schema of Type")?),
         name: cursor.text("the name of Type")?.to_owned(),
     })
@@ -207,7 +207,7 @@ fn commit(cursor: &mut Cursor<'_>) -> Result<Message, Malformed> {
 }
 
 fn insert(cursor: &mut Cursor<'_>, spans: &mut Vec<Span>) -> Result<Message, Malformed> {
-    let relation = cursor.u32("the relation of Insert")?;
+    let relation = cursor.oid("the relation of Insert")?;
     if cursor.u8("the new row of Insert")? != b'N' {
         return Err(cursor.malformed("'N' of Insert before"));
     }
@@ -218,7 +218,7 @@ fn insert(cursor: &mut Cursor<'_>, spans: &mut Vec<Span>) -> Result<Message, Mal
 }
 
 fn update(cursor: &mut Cursor<'_>, spans: &mut Vec<Span>) -> Result<Message, Malformed> {
-    let relation = cursor.u32("the relation of Update")?;
+    let relation = cursor.oid("the relation of Update")?;
     let mut kind = cursor.u8("a row of Update")?;
     let mut old_spans = None;
     if matches!(kind, b'K' | b'O') {
@@ -236,7 +236,7 @@ fn update(cursor: &mut Cursor<'_>, spans: &mut Vec<Span>) -> Result<Message, Mal
 }
 
 fn delete(cursor: &mut Cursor<'_>, spans: &mut Vec<Span>) -> Result<Message, Malformed> {
-    let relation = cursor.u32("the relation of Delete")?;
+    let relation = cursor.oid("the relation of Delete")?;
     if !matches!(cursor.u8("the old row of Delete")?, b'K' | b'O') {
         return Err(cursor.malformed("'K' or 'O' of Delete before"));
     }
@@ -251,7 +251,7 @@ fn truncate(cursor: &mut Cursor<'_>) -> Result<Message, Malformed> {
         return Err(cursor.malformed("as many tables as Truncate announced"));
     }
     let relations = (0..count)
-        .map(|_| cursor.u32("a table of Truncate"))
+        .map(|_| cursor.oid("a table of Truncate"))
         .collect::<Result<_, _>>()?;
     Ok(Message::Truncate { relations })
 }
@@ -271,7 +271,7 @@ fn logical_message(cursor: &mut Cursor<'_>, bytes: &[u8]) -> Result<Message, Mal
 }
 
 fn relation(cursor: &mut Cursor<'_>) -> Result<Relation, Malformed> {
-    let oid = cursor.u32("the oid of Relation")?;
+    let oid = cursor.oid("the oid of Relation")?;
     let schema = cursor.text("the schema of Relation")?;
     let table = cursor.text("the name of Relation")?;
     let replica_identity = cursor.u8("the replica identity of Relation")?;
@@ -285,7 +285,7 @@ fn relation(cursor: &mut Cursor<'_>) -> Result<Relation, Malformed> {
         columns.push(Column {
             key: cursor.u8("the flags of a column")? & 1 == 1,
             name: cursor.text("the name of a column")?.to_owned(),
-            type_oid: cursor.u32("the type of a column")?,
+            type_oid: cursor.oid("the type of a column")?,
             type_modifier: cursor.i32("the type modifier of a column")?,
         });
     }

@@ -4,6 +4,7 @@
 //! ends it with Stream Commit or Stream Abort. A message inside a block is that of version 1 with
 //! a transaction id after its tag. Only this header is parsed here.
 
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::{Cursor, Malformed};
 
@@ -23,7 +24,7 @@ pub(crate) enum StreamMessage<'a> {
     Relation(Streamed<'a>),
     /// An Insert, Update or Delete.
     Row {
-        relation: u32,
+        relation: Oid,
         message: Streamed<'a>,
     },
     Truncate(Streamed<'a>),
@@ -102,7 +103,7 @@ fn inside_block<'a>(
     Ok(match tag {
         b'R' => StreamMessage::Relation(message),
         b'I' | b'U' | b'D' => StreamMessage::Row {
-            relation: cursor.u32("the relation of a streamed row")?,
+            relation: cursor.oid("the relation of a streamed row")?,
             message,
         },
         b'Y' => StreamMessage::Type(message),

@@ -129,7 +129,7 @@ fn an_update_keeps_old_key_and_untouched_values_apart_from_null() {
     assert_eq!(
         message,
         Message::Update {
-            relation: 7,
+            relation: Oid(7),
             old_spans: Some(1..3),
             new_spans: 3..5
         }
@@ -141,12 +141,12 @@ fn an_update_keeps_old_key_and_untouched_values_apart_from_null() {
 fn what_the_router_never_needs_is_still_read_to_its_end() {
     assert_eq!(
         one(&Writer::new(b'D').u32(7).put(b"K").row(&[Some(b"1")]).0),
-        Message::Delete { relation: 7 }
+        Message::Delete { relation: Oid(7) }
     );
     assert_eq!(
         one(&Writer::new(b'T').u32(2).put([3]).u32(7).u32(8).0),
         Message::Truncate {
-            relations: vec![7, 8]
+            relations: vec![Oid(7), Oid(8)]
         }
     );
     assert_eq!(

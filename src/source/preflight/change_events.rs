@@ -5,6 +5,7 @@ use super::{Check, Severity};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
@@ -206,7 +207,7 @@ impl Check<'_> {
                 problem.detail("Use another publication.name, since other slots may read this one.")
             });
         }
-        let mut oids: Vec<u32> = publication.tables.keys().copied().collect();
+        let mut oids: Vec<Oid> = publication.tables.keys().copied().collect();
         oids.sort_unstable();
         let members = self.catalog.tables(&oids).await?;
         let harmed = members

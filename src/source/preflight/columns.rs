@@ -7,7 +7,7 @@ use tokio_postgres::types::{Kind, Type};
 use super::{Check, Severity};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::log::LogCode;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{NameAdjustment, Place, Router, SourceConnector, closest_spelling};
 use crate::source::catalog::{Column, Table};
 use crate::source::tables::Probes;
@@ -43,7 +43,7 @@ pub(crate) struct TableRouter<'c> {
 impl TableRouter<'_> {
     /// The needed columns that are missing or of a wrong type, each with a property that names it. `types` has
     /// the type OID of each column of a table.
-    pub(crate) fn unusable_columns(&self, types: &HashMap<String, u32>) -> HashMap<String, String> {
+    pub(crate) fn unusable_columns(&self, types: &HashMap<String, Oid>) -> HashMap<String, String> {
         let mut unusable = HashMap::new();
         for (property, name, need) in stored_columns(self.options) {
             let is_usable = types.get(name).is_some_and(|type_oid| match need {
@@ -330,8 +330,8 @@ fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
 }
 
 /// Also true for every user-defined type, which may be a domain over text.
-fn may_hold_json(type_oid: u32) -> bool {
-    const FIRST_NORMAL_OID: u32 = 16_384;
+fn may_hold_json(type_oid: Oid) -> bool {
+    const FIRST_NORMAL_OID: Oid = Oid(16_384);
     let types = [
         Type::JSON,
         Type::JSONB,
@@ -339,15 +339,15 @@ fn may_hold_json(type_oid: u32) -> bool {
         Type::VARCHAR,
         Type::BPCHAR,
     ];
-    type_oid >= FIRST_NORMAL_OID || types.iter().any(|one| one.oid() == type_oid)
+    type_oid >= FIRST_NORMAL_OID || types.iter().any(|one| one.oid() == type_oid.0)
 }
 
 /// Whether a template can write the column. Also true for every user-defined type, which the router judges.
-fn may_be_referenced(type_oid: u32) -> bool {
+fn may_be_referenced(type_oid: Oid) -> bool {
     const SUPPORTED: &str = "text varchar bpchar char name uuid json jsonb xml tsvector inet cidr \
         macaddr macaddr8 bool int2 int4 int8 oid float4 float8 numeric date time timetz timestamp \
         timestamptz interval bytea";
-    Type::from_oid(type_oid).is_none_or(|built_in| {
+    Type::from_oid(type_oid.0).is_none_or(|built_in| {
         matches!(built_in.kind(), Kind::Range(_))
             || SUPPORTED.split(' ').any(|name| name == built_in.name())
     })

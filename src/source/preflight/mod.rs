@@ -31,6 +31,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::losses::{OF_DROPPED_SLOT, OF_NO_SNAPSHOT};
+use crate::common::table::Oid;
 use crate::config::{NamedEntry, SnapshotMode, SourceConnector};
 use crate::postgres::{ServerIdentity, Session, number};
 pub(crate) use columns::{RouteTable, TableRouter, TableRouting, UnroutedTable};
@@ -238,13 +239,13 @@ struct Check<'a> {
     problems: Vec<Failure>,
     outdated: Vec<Failure>,
     /// Problems of individual tables, until [`Check::classify`] has sorted them.
-    table_problems: Vec<(u32, Severity, LogCode, Diagnostic)>,
+    table_problems: Vec<(Oid, Severity, LogCode, Diagnostic)>,
     /// Problems of individual tables with which the connector runs.
     isolated: Vec<Diagnostic>,
     /// Tables whose rows become events.
-    routed: Vec<u32>,
+    routed: Vec<Oid>,
     /// See [`Coverage::unpublished`]. Each OID has its label.
-    unpublished: Vec<(u32, String)>,
+    unpublished: Vec<(Oid, String)>,
     changes: Vec<PublicationChange>,
     /// See [`Coverage::withheld`].
     withheld: BTreeSet<Diagnostic>,
@@ -440,7 +441,7 @@ impl<'a> Check<'a> {
     /// One table never stops the others, whose events wait in the slot.
     fn classify(&mut self) {
         let problems = std::mem::take(&mut self.table_problems);
-        let affected: HashSet<u32> = problems.iter().map(|(oid, ..)| *oid).collect();
+        let affected: HashSet<Oid> = problems.iter().map(|(oid, ..)| *oid).collect();
         let others_work = self.has_backlog && self.routed.iter().any(|oid| !affected.contains(oid));
         for (_, severity, code, text) in problems {
             match severity {

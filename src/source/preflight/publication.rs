@@ -6,7 +6,7 @@ use super::{Check, Severity};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::text::counted;
 use crate::config::Autocreate;
 use crate::postgres::identifier;
@@ -30,7 +30,7 @@ const NEEDS_IDENTITY: &str = "First give it a primary key as its replica identit
 struct Existing {
     state: Publication,
     /// By the OID of the sender; only a start reports them.
-    row_filters: HashMap<u32, String>,
+    row_filters: HashMap<Oid, String>,
     /// It publishes at least one of our tables.
     in_use: bool,
     /// The mode lets us add tables to it.

@@ -3,6 +3,7 @@
 use super::{Check, TableRouting};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::Autocreate;
 use crate::source::catalog::{Publication, Selection, Table};
 use crate::source::merge_problems;
@@ -15,7 +16,7 @@ impl Check<'_> {
         tables: &[Table],
         publication: Option<&Publication>,
     ) -> Result<Option<Diagnostic>, Failure> {
-        let oids: Vec<u32> = selection.unpublishable.keys().copied().collect();
+        let oids: Vec<Oid> = selection.unpublishable.keys().copied().collect();
         if oids.is_empty() {
             return Ok(None);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{Check, TableRouting};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::Router;
 use crate::postgres::identifier;
 use crate::source::ReplicationSlot;
@@ -102,9 +103,9 @@ async fn obstacle(check: &Check<'_>, publication: &Publication) -> Result<Option
     if let Some(table) = restricted {
         return Ok(Some(format!("{table} has a row filter or a column list")));
     }
-    let mut oids: BTreeSet<u32> = publication.tables.keys().copied().collect();
+    let mut oids: BTreeSet<Oid> = publication.tables.keys().copied().collect();
     oids.extend(&check.routed);
-    let oids: Vec<u32> = oids.into_iter().collect();
+    let oids: Vec<Oid> = oids.into_iter().collect();
     let tables = check.catalog.tables(&oids).await?;
     let keyless = tables.iter().find(|table| table.lacks_identity());
     Ok(keyless.map(|table| {

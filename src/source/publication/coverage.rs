@@ -15,6 +15,7 @@ use super::with_manual_steps;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::note;
+use crate::common::table::Oid;
 use crate::postgres::{LockWait, Session, is_refusal, sqlstate};
 
 /// How long a locked table may delay the events of the others.
@@ -32,7 +33,7 @@ pub(crate) struct Coverage {
     pub(in crate::source) warnings: Vec<Diagnostic>,
     pub(in crate::source) changes: Vec<PublicationChange>,
     /// OIDs of the outbox tables that the publication lacked.
-    pub(in crate::source) unpublished: Vec<u32>,
+    pub(in crate::source) unpublished: Vec<Oid>,
     /// The `schema.table` of those tables.
     pub(in crate::source) unpublished_labels: Vec<String>,
     pub(in crate::source) slot_exists: bool,
@@ -110,7 +111,7 @@ impl Coverage {
         !self.changes.is_empty()
     }
 
-    pub(crate) fn unpublished(&self) -> &[u32] {
+    pub(crate) fn unpublished(&self) -> &[Oid] {
         &self.unpublished
     }
 

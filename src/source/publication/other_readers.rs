@@ -5,6 +5,7 @@
 
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Table};
@@ -19,7 +20,7 @@ const NAMED_MAX: usize = 10;
 pub(in crate::source) struct OtherReaders {
     slots: Vec<String>,
     /// The OID of each table or partition that hides a column.
-    hiding: Vec<u32>,
+    hiding: Vec<Oid>,
 }
 
 impl OtherReaders {

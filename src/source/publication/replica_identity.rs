@@ -12,6 +12,7 @@ use super::with_manual_steps;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::log::note;
+use crate::common::table::Oid;
 use crate::config::{ReplicaIdentity, SourceConnector};
 use crate::postgres::{Session, identifier, is_refusal};
 use crate::source::catalog::{Catalog, Key, Publication, Table};
@@ -149,7 +150,7 @@ pub(crate) fn full_identity_conflict(
 pub(crate) async fn toast_remedy(
     session: &Session,
     connector: &SourceConnector,
-    oid: u32,
+    oid: Oid,
 ) -> Result<Option<String>, Failure> {
     let catalog = Catalog::new(session);
     let table = catalog.tables(&[oid]).await?.pop();
@@ -330,7 +331,7 @@ fn wider_identity(
 /// An `ALTER TABLE` for a table or partition whose identity differs from the configured one.
 pub(in crate::source) struct IdentityChange {
     pub(in crate::source) statement: String,
-    oid: u32,
+    oid: Oid,
     /// Quoted for SQL.
     table: String,
     setting: char,

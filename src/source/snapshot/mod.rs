@@ -25,6 +25,7 @@ use crate::common::diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::config::{Database, Pattern, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Cell, Column, Span, Tuple};
@@ -58,19 +59,19 @@ pub(crate) struct SnapshotReader {
     /// The statements to read, each with its table.
     waiting: VecDeque<(Table, String)>,
     /// The statements that replace some of those, by the OID of their first table.
-    sorted_reads: HashMap<u32, SortedRead>,
+    sorted_reads: HashMap<Oid, SortedRead>,
     current: RunningRead,
     state: State,
     spans: Vec<Span>,
     /// The OIDs of the tables with a statement of the operator's.
-    overridden: HashSet<u32>,
+    overridden: HashSet<Oid>,
     /// The OIDs of the tables whose rows need a projection, each with the generated columns that its stream lacks.
-    projected: HashMap<u32, Vec<String>>,
+    projected: HashMap<Oid, Vec<String>>,
     /// That of the table being read.
     projection: Option<Projection>,
     progress: SnapshotProgress,
     /// The OIDs of the tables that were read last, until they have been checked for a rewrite.
-    unchecked: Vec<u32>,
+    unchecked: Vec<Oid>,
     /// See [`SnapshotReader::yield_to_locks`].
     releases_locks: bool,
     /// Set for a sample, which may miss the rows of a table that is rewritten meanwhile, and for a table
@@ -261,8 +262,8 @@ impl SnapshotReader {
     }
 
     /// Before anything is read: removes the tables with these OIDs, and returns their names.
-    pub(crate) fn leave_out(&mut self, oids: &[u32]) -> Vec<String> {
-        let oids: HashSet<u32> = oids.iter().copied().collect();
+    pub(crate) fn leave_out(&mut self, oids: &[Oid]) -> Vec<String> {
+        let oids: HashSet<Oid> = oids.iter().copied().collect();
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let (left_out, kept): (Vec<_>, _) = waiting.partition(|it| oids.contains(&it.0.oid));
         let estimated_rows = estimate(&kept);
@@ -532,7 +533,7 @@ impl SnapshotReader {
     }
 
     /// Those of the table, its partitions and children that have got a new file since the snapshot was taken.
-    pub(super) async fn rewritten(&mut self, oid: u32) -> Result<Vec<u32>, Failure> {
+    pub(super) async fn rewritten(&mut self, oid: Oid) -> Result<Vec<Oid>, Failure> {
         let attempt = self.attempt();
         let rows = self.query(&attempt, &rewritten(oid)).await?;
         let oids = rows.iter().flatten().flatten();
@@ -541,7 +542,7 @@ impl SnapshotReader {
 
     /// Fails if the table, a partition or a child has got a new file since the snapshot was taken. After
     /// `ALTER TABLE` has rewritten a table, it looks empty to an older snapshot.
-    pub(super) async fn verify_not_rewritten(&mut self, oid: u32) -> Result<(), Failure> {
+    pub(super) async fn verify_not_rewritten(&mut self, oid: Oid) -> Result<(), Failure> {
         let attempt = self.attempt();
         if self.rewritten(oid).await?.is_empty() {
             Ok(())
@@ -799,7 +800,7 @@ pub(crate) async fn check_snapshot(
 pub(crate) async fn check_snapshot_and_partitions(
     session: &Session,
     connector: &SourceConnector,
-    detached: &BTreeSet<u32>,
+    detached: &BTreeSet<Oid>,
 ) -> Result<(), Failure> {
     let (mut tables, publication) = tables_to_read(session, connector).await?;
     tables.retain(|it| !it.may_select && !it.ancestors.is_empty() && !detached.contains(&it.oid));
@@ -883,17 +884,17 @@ pub(super) async fn tables_to_read(
     let by_leaves = |table: &Table| {
         table.partitioned && !publication.via_root && select_override(connector, table).is_none()
     };
-    let leaves = |table: &Table| -> Vec<u32> {
+    let leaves = |table: &Table| -> Vec<Oid> {
         let is_taken = |leaf: &&Table| connector.tables.takes_leaf(&leaf.name);
         table.leaves().filter(is_taken).map(|it| it.oid).collect()
     };
-    let oids: Vec<u32> = tables
+    let oids: Vec<Oid> = tables
         .iter()
         .filter(|table| by_leaves(table))
         .flat_map(leaves)
         .collect();
     let states = catalog.tables(&oids).await?.into_iter();
-    let mut states: HashMap<u32, Table> = states.map(|leaf| (leaf.oid, leaf)).collect();
+    let mut states: HashMap<Oid, Table> = states.map(|leaf| (leaf.oid, leaf)).collect();
     let mut found = Vec::new();
     for table in tables {
         if by_leaves(&table) {

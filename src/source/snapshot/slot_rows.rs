@@ -10,6 +10,7 @@ use foldhash::quality::FixedState;
 
 use super::SnapshotReader;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::{SourceConnector, TransformKind};
 use crate::postgres::row::{Cell, Tuple};
 use crate::source::UndeliveredChanges;
@@ -20,7 +21,7 @@ pub(super) struct SlotRows {
     id_columns: Vec<String>,
     key_columns: Vec<String>,
     /// The OID of the table with whose statement the snapshot reads each partition.
-    read_with: HashMap<u32, u32>,
+    read_with: HashMap<Oid, Oid>,
     /// How many inserts have each hash.
     inserts: HashMap<u64, u32>,
 }

@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque};
 
 use super::order::SnapshotOrder;
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::postgres::{Session, identifier};
 use crate::source::catalog::Table;
@@ -32,7 +32,7 @@ type Statements = Vec<(Table, String)>;
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Group {
     /// The OID of a partition's root.
-    root: Option<u32>,
+    root: Option<Oid>,
     /// The name of any other table. A child has that of its parent.
     name: Option<TableName>,
     select_list: String,
@@ -45,7 +45,7 @@ pub(super) async fn plan(
     connector: &SourceConnector,
     route_table: RouteTable,
     queue: &mut VecDeque<(Table, String)>,
-) -> Result<HashMap<u32, SortedRead>, Failure> {
+) -> Result<HashMap<Oid, SortedRead>, Failure> {
     let mut groups: Vec<(Option<RowColumns>, Statements)> = Vec::new();
     let mut positions: HashMap<Group, usize> = HashMap::new();
     for (table, sql) in std::mem::take(queue) {
@@ -113,7 +113,7 @@ fn order_columns(
     if !is_sortable(sql) {
         return None;
     }
-    let readable: Vec<(&str, u32)> = table
+    let readable: Vec<(&str, Oid)> = table
         .columns
         .iter()
         .filter(|column| table.may_select || sql.contains(&identifier(&column.name)))

@@ -13,6 +13,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::offset::CommitStamp;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame, send_time_us, unix_time_us};
@@ -438,7 +439,7 @@ impl Source {
     }
 
     /// The catalog's answer, if this is the second time that the table's Relation message is handled.
-    pub(super) fn take_ancestors(&mut self, oid: u32) -> Option<Ancestors> {
+    pub(super) fn take_ancestors(&mut self, oid: Oid) -> Option<Ancestors> {
         let ancestors = self.partitions.take(oid);
         if ancestors.is_none() {
             let xid = self
@@ -452,7 +453,7 @@ impl Source {
 
     fn handle_insert(
         &mut self,
-        relation: u32,
+        relation: Oid,
         start: u64,
         message: Range<usize>,
         new: Range<usize>,
@@ -486,7 +487,7 @@ impl Source {
 
     fn handle_update(
         &mut self,
-        relation: u32,
+        relation: Oid,
         start: u64,
         message: Range<usize>,
         old: Option<Range<usize>>,
@@ -525,7 +526,7 @@ impl Source {
     /// Yields a row change, unless it belongs to another table or was already delivered.
     fn handle_change(
         &mut self,
-        relation: u32,
+        relation: Oid,
         start: u64,
         message: Range<usize>,
         row: Range<usize>,
@@ -555,7 +556,7 @@ impl Source {
         })
     }
 
-    pub(super) fn skip_foreign_change(&mut self, relation: u32) {
+    pub(super) fn skip_foreign_change(&mut self, relation: Oid) {
         self.foreign_changes += 1;
         if let Some(loss) = self.relations.take_doubt(relation)
             && let Some(losses) = &self.losses
@@ -565,7 +566,7 @@ impl Source {
     }
 
     /// Whether a recovery has published this table's rows of the open transaction.
-    fn is_recovered(&mut self, relation: u32) -> bool {
+    fn is_recovered(&mut self, relation: Oid) -> bool {
         if self.recovered.is_empty() {
             return false;
         }
@@ -587,7 +588,7 @@ impl Source {
         })
     }
 
-    fn handle_truncate(&mut self, start: u64, relations: Vec<u32>) -> Result<Handled, Failure> {
+    fn handle_truncate(&mut self, start: u64, relations: Vec<Oid>) -> Result<Handled, Failure> {
         self.position.change = self.change_lsn(start)?;
         self.truncated = relations;
         self.truncated.reverse();

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::Session;
 use crate::source::PublishedUpdates;
@@ -35,7 +36,7 @@ pub(crate) struct StreamFacts(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    type_names: HashMap<u32, TypeName>,
+    type_names: HashMap<Oid, TypeName>,
     /// The transaction of the last Relation message.
     xid: Option<Xid>,
     /// The last transaction that was found visible.
@@ -43,7 +44,7 @@ struct State {
     /// When the wait for a transaction ends, for all of its tables together.
     deadline: Option<(Xid, Instant)>,
     /// The relations that were looked up too early.
-    premature: HashMap<u32, Relation>,
+    premature: HashMap<Oid, Relation>,
     published_updates: Option<PublishedUpdates>,
 }
 
@@ -61,13 +62,13 @@ impl StreamFacts {
     }
 
     /// Call this once for each Relation message, which replaces the earlier ones of its table.
-    pub(super) fn on_relation(&self, oid: u32, xid: Option<Xid>) {
+    pub(super) fn on_relation(&self, oid: Oid, xid: Option<Xid>) {
         let mut state = self.0.lock();
         state.xid = xid;
         state.premature.remove(&oid);
     }
 
-    pub(in crate::source) fn type_names(&self, relation: &Relation) -> HashMap<u32, TypeName> {
+    pub(in crate::source) fn type_names(&self, relation: &Relation) -> HashMap<Oid, TypeName> {
         let state = self.0.lock();
         let columns = relation.columns.iter();
         let names = columns.filter_map(|column| state.type_names.get(&column.type_oid));
@@ -75,7 +76,7 @@ impl StreamFacts {
     }
 
     /// The relations that were looked up too early since the last call. Postgres does not send them again.
-    pub(super) fn take_premature(&self) -> HashMap<u32, Relation> {
+    pub(super) fn take_premature(&self) -> HashMap<Oid, Relation> {
         std::mem::take(&mut self.0.lock().premature)
     }
 
@@ -148,7 +149,7 @@ fn is_visible(xid: Xid) -> String {
 /// A query for whether an invisible transaction may have altered the table, and whether walpost is a
 /// synchronous standby. A transaction keeps its locks until it is visible. `ALTER DOMAIN` locks no table,
 /// but marks the row that it replaces.
-fn alters(xid: Xid, oid: u32) -> String {
+fn alters(xid: Xid, oid: Oid) -> String {
     format!(
         "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
          SELECT EXISTS (SELECT FROM locks held JOIN locks own USING (virtualtransaction) \

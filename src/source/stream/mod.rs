@@ -42,6 +42,7 @@ use super::slot::replication::{Foreign, StartOptions, Walsender};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::config::{Database, SourceConnector};
 use crate::offset::{CommitStamp, PossibleLosses, SeenCommits, Stored};
 use crate::postgres::protocol::status_update;
@@ -76,7 +77,7 @@ pub(crate) struct Source {
     facts: StreamFacts,
     /// Tables that an earlier transaction has described while the catalog was behind it. Each is described
     /// again before its next row.
-    premature: HashMap<u32, Relation>,
+    premature: HashMap<Oid, Relation>,
     foreign: Foreign,
     /// See [`Source::report_to`].
     losses: Option<PossibleLosses>,
@@ -96,7 +97,7 @@ pub(crate) struct Source {
     /// Spans of the message being handled; reused.
     spans: Vec<Span>,
     /// Tables of a TRUNCATE that have not been yielded yet, in reverse order.
-    truncated: Vec<u32>,
+    truncated: Vec<Oid>,
     /// The current logical message, if it had to be converted to UTF-8.
     converted_message: Option<String>,
     /// See [`Source::skip_recovered`].

@@ -7,6 +7,7 @@ use std::pin::Pin;
 
 use super::facts::StreamFacts;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::Database;
 use crate::offset::Ownership;
 use crate::postgres::Session;
@@ -40,11 +41,11 @@ pub(super) struct Partitions {
     scope: Scope,
     session: Option<Session>,
     asking: Option<Asking>,
-    answer: Option<(u32, Ancestors)>,
+    answer: Option<(Oid, Ancestors)>,
 }
 
 struct Asking {
-    oid: u32,
+    oid: Oid,
     /// Kept while a fill is cancelled, so that the question is asked once.
     lookup: Lookup,
 }
@@ -116,7 +117,7 @@ impl Partitions {
         Ok(())
     }
 
-    pub(super) fn take(&mut self, oid: u32) -> Option<Ancestors> {
+    pub(super) fn take(&mut self, oid: Oid) -> Option<Ancestors> {
         match self.answer.take() {
             Some((answered, ancestors)) if answered == oid => Some(ancestors),
             _ => None,
@@ -193,13 +194,13 @@ mod tests {
                 TableName::new(schema, table)
             };
             let relation = Relation {
-                oid: 1,
+                oid: Oid(1),
                 name: split(relation),
                 replica_identity: b'd',
                 columns: Vec::new(),
             };
             let root = |name: &&str| Table {
-                oid: 2,
+                oid: Oid(2),
                 name: split(name),
                 ..Table::default()
             };

@@ -8,6 +8,7 @@ use super::Source;
 use super::omitted::Completion;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::postgres::row::Tuple;
 use crate::source::row::{
     Boundary, Change, Details, Event, LogicalMessage, Operation, Relation, ValueMarks,
@@ -41,7 +42,7 @@ pub(super) enum EventParts {
 /// A row change: its table, its transaction, its message in the buffer, and the spans of its new or
 /// deleted row.
 pub(super) struct ChangeParts {
-    pub(super) relation: u32,
+    pub(super) relation: Oid,
     pub(super) commit: CommitInfo,
     pub(super) message: Range<usize>,
     pub(super) row: Range<usize>,

@@ -6,7 +6,7 @@ use super::partitions::Ancestors;
 use crate::common::error::Failure;
 use crate::common::lasting_losses::LastingLoss;
 use crate::common::record::FastMap;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{SourceConnector, TableFilter};
 use crate::offset::{Own, Ownership};
 use crate::source::catalog::Table;
@@ -17,9 +17,9 @@ use crate::source::{RouteTable, is_change_table};
 pub(super) struct Relations {
     filter: TableFilter,
     ownership: Ownership,
-    known: FastMap<u32, Known>,
+    known: FastMap<Oid, Known>,
     /// Skipped tables that only their columns suggest to have been partitions, with the warning for each.
-    doubts: FastMap<u32, LastingLoss>,
+    doubts: FastMap<Oid, LastingLoss>,
     /// Tells the tables of change events from outbox tables.
     pub(super) routing: Option<(Arc<SourceConnector>, RouteTable)>,
 }
@@ -118,7 +118,7 @@ impl Relations {
 
     /// The warning for the first skipped change of a table that may have been a partition. A description
     /// alone needs none: Postgres also describes the partitions whose rows it sends under their root's name.
-    pub(super) fn take_doubt(&mut self, oid: u32) -> Option<LastingLoss> {
+    pub(super) fn take_doubt(&mut self, oid: Oid) -> Option<LastingLoss> {
         self.doubts.remove(&oid)
     }
 
@@ -178,14 +178,14 @@ impl Relations {
     }
 
     /// See [`Ownership::label`]. `None` for a dropped table, whose name another table may have taken.
-    pub(super) fn outbox_label(&self, oid: u32) -> Option<String> {
+    pub(super) fn outbox_label(&self, oid: Oid) -> Option<String> {
         self.ownership
             .label(oid)
             .filter(|_| self.ownership.is_listed(oid))
     }
 
     /// The selected table that this one is known to be a partition of, or else the table itself.
-    pub(super) fn root(&self, oid: u32) -> u32 {
+    pub(super) fn root(&self, oid: Oid) -> Oid {
         match self.ownership.find(oid) {
             Some(Own::PartitionOf(root)) => root,
             _ => oid,
@@ -193,7 +193,7 @@ impl Relations {
     }
 
     /// See [`Ownership::roots`].
-    pub(super) fn root_names(&self, oid: u32) -> Vec<TableName> {
+    pub(super) fn root_names(&self, oid: Oid) -> Vec<TableName> {
         self.ownership.roots(oid)
     }
 
@@ -228,7 +228,7 @@ impl Relations {
     }
 
     /// The layout of a table of ours; `None` for somebody else's.
-    pub(super) fn ours(&self, oid: u32) -> Result<Option<&Arc<Relation>>, Failure> {
+    pub(super) fn ours(&self, oid: Oid) -> Result<Option<&Arc<Relation>>, Failure> {
         match self.known.get(&oid) {
             Some(Known::Ours(relation)) => Ok(Some(relation)),
             Some(Known::Foreign) => Ok(None),
@@ -265,7 +265,7 @@ mod tests {
 
     fn ancestor(oid: u32, table: &str) -> Table {
         Table {
-            oid,
+            oid: Oid(oid),
             name: TableName::new("public", table),
             partitioned: true,
             ..Table::default()
@@ -294,7 +294,7 @@ mod tests {
 
     fn relation(oid: u32, table: &str) -> Relation {
         Relation {
-            oid,
+            oid: Oid(oid),
             name: TableName::new("public", table),
             replica_identity: b'd',
             columns: Vec::new(),
@@ -313,7 +313,7 @@ mod tests {
         ] {
             let mut relations = relations(".*");
             let own = Own::Table(TableName::new(schema, table));
-            relations.ownership.learn(1, own);
+            relations.ownership.learn(Oid(1), own);
             let mut relation = relation(1, table);
             schema.clone_into(&mut relation.name.schema);
             assert_eq!(relations.filter.names(&relation.name), is_selected);
@@ -328,7 +328,7 @@ mod tests {
         let mut relations = relations("public.outbox");
         assert_eq!(relations.only(), None);
         relations.describe(relation(1, "outbox"), None);
-        assert_eq!(relations.only().map(|only| only.oid), Some(1));
+        assert_eq!(relations.only().map(|only| only.oid), Some(Oid(1)));
         relations.describe(relation(2, "orders"), Some(&lineage(Vec::new())));
         assert_eq!(relations.only(), None, "it may be of either");
     }
@@ -340,8 +340,8 @@ mod tests {
             relations.describe(relation(1, "outbox"), None),
             Described::Ours(_)
         ));
-        assert!(relations.ours(1).unwrap().is_some());
-        assert!(relations.ours(2).is_err());
+        assert!(relations.ours(Oid(1)).unwrap().is_some());
+        assert!(relations.ours(Oid(2)).is_err());
     }
 
     #[test]
@@ -357,7 +357,7 @@ mod tests {
         ));
         let other = relations.describe(relation(2, "orders"), Some(&lineage(Vec::new())));
         assert!(matches!(other, Described::Foreign));
-        assert!(relations.ours(2).unwrap().is_none());
+        assert!(relations.ours(Oid(2)).unwrap().is_none());
     }
 
     #[test]
@@ -397,6 +397,9 @@ mod tests {
             relations.describe(relation(1, "leaf"), Some(&ancestors)),
             Described::Ours(_)
         ));
-        assert_eq!(relations.ownership.find(1), Some(Own::PartitionOf(9)));
+        assert_eq!(
+            relations.ownership.find(Oid(1)),
+            Some(Own::PartitionOf(Oid(9)))
+        );
     }
 }

@@ -205,6 +205,7 @@ impl CommitSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::Oid;
 
     /// Its commit record has 8 bytes.
     fn transaction(lsn: u64, change: Option<Message>) -> Vec<Message> {
@@ -233,12 +234,17 @@ mod tests {
     #[test]
     fn the_search_finds_the_last_commit_with_changes_that_the_offset_skips() {
         let wal = [
-            transaction(10, Some(Message::Delete { relation: 1 })),
+            transaction(10, Some(Message::Delete { relation: Oid(1) })),
             transaction(20, None),
-            transaction(30, Some(Message::Truncate { relations: vec![1] })),
+            transaction(
+                30,
+                Some(Message::Truncate {
+                    relations: vec![Oid(1)],
+                }),
+            ),
             transaction(40, Some(message(true, 39))),
             vec![message(false, 60)],
-            transaction(70, Some(Message::Delete { relation: 1 })),
+            transaction(70, Some(Message::Delete { relation: Oid(1) })),
         ];
         for (offset, end, last, partial) in [
             (10, 10, None, None),

@@ -8,16 +8,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::known::KnownTables;
 use super::listing::CapturedTables;
+use crate::common::table::Oid;
 use crate::config::{Pattern, TableFilter};
 use crate::source::catalog::{Publication, Table};
 
 /// A selected table that is no partition now, and of which the publication sends nothing.
 #[derive(Debug, Clone)]
 pub(crate) struct UnpublishedTable {
-    oid: u32,
+    oid: Oid,
     label: String,
     /// The OID and the `schema.table` of each of its own partitions that holds rows.
-    leaves: Vec<(u32, String)>,
+    leaves: Vec<(Oid, String)>,
 }
 
 impl UnpublishedTable {
@@ -51,16 +52,16 @@ impl UnpublishedTable {
 /// What the offset knows of present and detached partitions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KnownPartitions {
-    oids: HashSet<u32>,
+    oids: HashSet<Oid>,
     /// The OID of each table that is or was published, and of each root, by `schema.table`.
-    names: HashMap<String, u32>,
+    names: HashMap<String, Oid>,
 }
 
 impl KnownPartitions {
     pub(super) fn of(known: &KnownTables) -> Self {
         let definitions = known.parts(|it| it.definition.as_ref());
         let attached = definitions.flat_map(|(_, it)| &it.partitions);
-        let oids: HashSet<u32> = attached.chain(&known.detached).copied().collect();
+        let oids: HashSet<Oid> = attached.chain(&known.detached).copied().collect();
         if oids.is_empty() {
             return Self::default();
         }
@@ -84,7 +85,7 @@ impl KnownPartitions {
             return is_partition && *holder == table.oid;
         }
         // Of a partitioned partition, a listing records only the leaves. A new root for them is younger than they are.
-        let is_known_leaf = |(oid, _): &(u32, String)| self.oids.contains(oid) && *oid > table.oid;
+        let is_known_leaf = |(oid, _): &(Oid, String)| self.oids.contains(oid) && *oid > table.oid;
         is_partition
             || (!table.leaves.is_empty()
                 && table.leaves.iter().all(is_known_leaf)
@@ -119,7 +120,7 @@ impl KnownPartitions {
 
 impl KnownTables {
     /// The OIDs of the detached partitions that the last listing has found, and of their leaves.
-    pub(crate) fn detached(&self) -> &BTreeSet<u32> {
+    pub(crate) fn detached(&self) -> &BTreeSet<Oid> {
         &self.detached
     }
 
@@ -155,20 +156,23 @@ mod tests {
     #[test]
     fn only_a_known_partition_that_replaces_no_table_is_detached() {
         let partitions = KnownPartitions {
-            oids: HashSet::from([12, 13]),
-            names: HashMap::from([("s.root".to_owned(), 10), ("s.leaf".to_owned(), 12)]),
+            oids: HashSet::from([Oid(12), Oid(13)]),
+            names: HashMap::from([
+                ("s.root".to_owned(), Oid(10)),
+                ("s.leaf".to_owned(), Oid(12)),
+            ]),
         };
         for (oid, label, leaves, expected) in [
-            (12, "s.leaf", &[][..], true),
-            (12, "archive.leaf", &[], true),
-            (12, "s.root", &[], false),
-            (20, "s.leaf", &[], false),
-            (20, "s.new", &[], false),
-            (11, "s.middle", &[12, 13], true),
-            (11, "s.middle", &[12, 20], false),
-            (10, "s.root", &[12, 13], false),
-            (10, "s.renamed_root", &[12, 13], false),
-            (20, "s.new_root", &[12, 13], false),
+            (Oid(12), "s.leaf", &[][..], true),
+            (Oid(12), "archive.leaf", &[], true),
+            (Oid(12), "s.root", &[], false),
+            (Oid(20), "s.leaf", &[], false),
+            (Oid(20), "s.new", &[], false),
+            (Oid(11), "s.middle", &[Oid(12), Oid(13)], true),
+            (Oid(11), "s.middle", &[Oid(12), Oid(20)], false),
+            (Oid(10), "s.root", &[Oid(12), Oid(13)], false),
+            (Oid(10), "s.renamed_root", &[Oid(12), Oid(13)], false),
+            (Oid(20), "s.new_root", &[Oid(12), Oid(13)], false),
         ] {
             let table = UnpublishedTable {
                 oid,
@@ -182,7 +186,7 @@ mod tests {
     #[test]
     fn the_publication_or_an_exact_name_asks_for_a_detached_partition() {
         let table = Table {
-            oid: 12,
+            oid: Oid(12),
             name: TableName::new("s", "leaf"),
             ..Table::default()
         };

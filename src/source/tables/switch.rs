@@ -14,6 +14,7 @@ use super::known::KnownTables;
 use super::known::entry::fingerprint;
 use super::listing::{Additions, CapturedTable, CapturedTables, ShapeOf, captured_tables};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::{Session, literal};
@@ -43,7 +44,7 @@ impl KnownTables {
         let now = captured_tables(session, connector, routing, shape_of).await?;
         let before = captured_tables(session, &previous, routing, shape_of).await?;
         let equal = equally_published(session, &previous, connector, &now).await?;
-        let before: HashMap<u32, &CapturedTable> =
+        let before: HashMap<Oid, &CapturedTable> =
             before.tables.iter().map(|it| (it.origin.oid, it)).collect();
         let mut unchanged = 0;
         for table in &now.tables {
@@ -60,7 +61,7 @@ impl KnownTables {
 
     /// Returns whether the table and all its partitions have the fingerprints of `now` afterwards.
     fn replace_fingerprints(&mut self, before: &CapturedTable, now: &CapturedTable) -> bool {
-        let earlier: HashMap<u32, u32> = before
+        let earlier: HashMap<Oid, u32> = before
             .parts()
             .map(|it| (it.oid, fingerprint(it, before)))
             .collect();
@@ -86,7 +87,7 @@ async fn equally_published(
     previous: &SourceConnector,
     connector: &SourceConnector,
     captured: &CapturedTables,
-) -> Result<HashSet<u32>, Failure> {
+) -> Result<HashSet<Oid>, Failure> {
     let catalog = Catalog::new(session);
     let old = catalog.publication_of(previous).await?;
     let new = catalog.publication_of(connector).await?;

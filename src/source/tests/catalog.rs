@@ -2,6 +2,7 @@
 
 use super::connectors::{connector, route_table};
 use super::server::Server;
+use crate::common::table::Oid;
 use crate::offset::OwnTables;
 use crate::source::{Catalog, Inventory, OutboxTable, check_snapshot, read_coverage};
 
@@ -61,7 +62,7 @@ async fn the_model_publishes_what_the_server_lists() {
         ]);
     }
     let catalog = Catalog::new(&sql);
-    let oids: Vec<u32> = catalog
+    let oids: Vec<Oid> = catalog
         .all_tables()
         .await
         .unwrap()

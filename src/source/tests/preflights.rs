@@ -3,6 +3,7 @@
 use super::connectors::{connector, route_table};
 use super::server::Server;
 use super::support::postgres::PASSWORD;
+use crate::common::table::Oid;
 use crate::config::{Autocreate, Secret, SourceConnector};
 use crate::postgres::Session;
 use crate::source::{Catalog, Preflight, prepare_publication, publication_problems};
@@ -218,7 +219,7 @@ async fn the_catalog_version_changes_only_with_ddl_that_can_concern_the_connecto
     let sql = server.session().await;
     sql.execute(OUTBOX).await.unwrap();
     let row = sql.row("test", "SELECT 'outbox'::regclass::oid").await;
-    let oid: u32 = row.unwrap().get(0).unwrap().parse().unwrap();
+    let oid: Oid = row.unwrap().get(0).unwrap().parse().unwrap();
     let version = async || Catalog::new(&sql).version([oid].into_iter()).await.unwrap();
     for (statement, changes) in [
         ("CREATE PUBLICATION p", true),

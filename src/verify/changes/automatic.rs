@@ -9,6 +9,7 @@ use super::report::{KeyStatus, TableReport};
 use super::units::Unit;
 use super::{Comparison, Selection};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::syntax::key_list::{KeyTerms, ListedKey, batches};
 use crate::source::incremental::{Scan, Wanted};
 use crate::source::tables::{CapturedTable, TableResult};
@@ -20,7 +21,7 @@ pub(crate) struct AutomaticFindings {
     pub(crate) results: Vec<TableResult>,
     /// By the OID of a table, the snapshots that publish its missing and stale rows. One of merged partitions has an
     /// empty list if only the others differ.
-    pub(crate) repairs: BTreeMap<u32, Vec<(Wanted, Scan)>>,
+    pub(crate) repairs: BTreeMap<Oid, Vec<(Wanted, Scan)>>,
     /// The `schema.table` of each table that was not compared, and why.
     pub(crate) refusals: Vec<(String, String)>,
 }
@@ -32,7 +33,7 @@ impl Comparison<'_> {
     /// Also if they have over `max_rows` rows in all, or their topics have too many records.
     pub(crate) async fn compare_automatically(
         &mut self,
-        oids: BTreeSet<u32>,
+        oids: BTreeSet<Oid>,
         max_rows: u64,
     ) -> Result<AutomaticFindings, Failure> {
         self.is_automatic = true;
@@ -82,7 +83,7 @@ impl Comparison<'_> {
 
 impl TableReport {
     /// See [`AutomaticFindings::repairs`]. Empty if no row may be published.
-    fn row_repairs(&self) -> BTreeMap<u32, Vec<(Wanted, Scan)>> {
+    fn row_repairs(&self) -> BTreeMap<Oid, Vec<(Wanted, Scan)>> {
         let repair = &self.repair;
         let mut repairs = BTreeMap::new();
         let takes_snapshot = repair.needs_snapshot && self.risks.unmarked_rows == 0;

@@ -68,6 +68,7 @@ use units::{ConnectorTables, LeftBehind};
 
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::{SourceConnector, Worker};
 use crate::kafka::{Offsets, TopicLedger, TopicReader};
 pub(crate) use crate::observability::ComparisonVerdict as Verdict;
@@ -309,7 +310,7 @@ impl<'w> Comparison<'w> {
         let mut tables = Vec::new();
         let mut outdated = BTreeSet::new();
         for batch in candidates.chunks(UNITS_PER_BASIS) {
-            let oids: Vec<u32> = batch
+            let oids: Vec<Oid> = batch
                 .iter()
                 .flat_map(|(unit, _)| unit.tables())
                 .map(|table| table.origin.oid)

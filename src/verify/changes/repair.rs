@@ -14,6 +14,7 @@ use super::tables::ComparedTable;
 use super::tally::MAX_SUSPECTS;
 use crate::common::error::{Class, Failure};
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::config::syntax::key_list::MAX_REQUEST_KEYS;
 use crate::config::{Converter, JsonConverter, SourceConnector};
 use crate::kafka::{Role, Settings};
@@ -270,7 +271,7 @@ async fn spell(speller: &mut KeySpeller, keys: Vec<Key>) -> Result<Vec<Key>, Fai
 /// What the connector's deletes of a unit's tables would look like.
 struct Deletes {
     /// By the OID of their table.
-    builders: FastMap<u32, RecordBuilder>,
+    builders: FastMap<Oid, RecordBuilder>,
     resolver: Resolver,
     producer: Settings,
 }

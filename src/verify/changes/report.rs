@@ -7,6 +7,7 @@ use super::old_keys::OldKeys;
 use super::risks::{Risk, Risks};
 use super::subjects::{Subject, TopicSource};
 use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::table::Oid;
 use crate::config::syntax::key_list::KeyTerms;
 use crate::observability::ComparisonVerdict as Verdict;
 use crate::source::incremental::Key;
@@ -199,7 +200,7 @@ pub(crate) struct Repair {
     pub(crate) is_of_partitions: bool,
     pub(crate) rows: Vec<TableKey>,
     /// By the `schema.table` of each of the unit's tables, its OID and the definition under which its keys were read.
-    pub(super) key_terms: BTreeMap<String, (u32, KeyTerms)>,
+    pub(super) key_terms: BTreeMap<String, (Oid, KeyTerms)>,
     /// More rows, which would replace records that could be another connector's.
     pub(crate) unmarked_rows: Vec<TableKey>,
     /// The rows are too many to name, their keys cannot be named, or they look like those of expired records.

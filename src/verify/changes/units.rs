@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::text::and_more;
 use crate::config::{Autocreate, SnapshotRequest, SourceConnector};
 use crate::records::{fixed_change_topic, route_table};
@@ -30,7 +30,7 @@ pub(crate) enum Selection {
     /// By the labels of an earlier report.
     Named(BTreeSet<String>),
     /// A partitioned table stands for its partitions.
-    Oids(BTreeSet<u32>),
+    Oids(BTreeSet<Oid>),
 }
 
 /// The rows that are compared with one topic: those of a table, or of all partitions that are merged into it.
@@ -77,7 +77,7 @@ impl<'c> Unit<'c> {
 /// The former partitions of a table, where no unit has their topic.
 pub(super) struct LeftBehind {
     /// The OID of the table.
-    pub(super) root: u32,
+    pub(super) root: Oid,
     pub(super) label: String,
     /// Each with the `schema.table` of such a partition. They need not exist.
     pub(super) topics: BTreeMap<String, String>,
@@ -174,7 +174,7 @@ impl<'c> ConnectorTables<'c> {
     /// The names by which `--table` selects a unit.
     fn names_of(
         unit: &Unit<'c>,
-        roots_by_leaf: &BTreeMap<u32, &'c PartitionedTable>,
+        roots_by_leaf: &BTreeMap<Oid, &'c PartitionedTable>,
     ) -> Vec<&'c str> {
         let root = roots_by_leaf.get(&unit.first.origin.oid).copied();
         let names = unit.tables().flat_map(|it| [&it.label, &it.selected_as]);
@@ -284,7 +284,7 @@ impl<'c> ConnectorTables<'c> {
         roots.iter().map(of_root).collect()
     }
 
-    fn former_partitions(&self) -> BTreeMap<u32, Vec<&'c PublishedTable>> {
+    fn former_partitions(&self) -> BTreeMap<Oid, Vec<&'c PublishedTable>> {
         self.published
             .former_partitions_by_root(&self.captured.partitioned)
     }
@@ -302,7 +302,7 @@ mod tests {
     fn written_topics_are_named_before_forgotten_partitions() {
         let topics = ["a", "b", "c"].map(|it| (it.to_owned(), format!("public.{it}")));
         let mut left = LeftBehind {
-            root: 1,
+            root: Oid(1),
             label: "public.parts".to_owned(),
             topics: topics.into(),
             has_forgotten: false,

@@ -55,7 +55,7 @@ use tokio_util::sync::DropGuard;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
@@ -111,7 +111,7 @@ pub(crate) struct Comparison {
     /// Those of them that are published after the others, one set after the other.
     deferred: Vec<HashSet<RowId>>,
     /// The OIDs of the tables whose commit timestamps must not order those rows, because they may be those of updates.
-    updated_tables: HashSet<u32>,
+    updated_tables: HashSet<Oid>,
     /// How those rows are read to be published.
     ordered_read: OrderedRead,
 }

@@ -15,6 +15,7 @@ use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::{FastMap, Record, wall_clock_ms};
+use crate::common::table::Oid;
 use crate::common::xid::FullXid;
 use crate::config::SourceConnector;
 use crate::kafka::KeyPartitioner;
@@ -83,7 +84,7 @@ pub(super) enum SlotItem {
 
 /// The OID of a streamed event's table, and its transaction.
 pub(super) struct EventOrigin {
-    pub(super) table: u32,
+    pub(super) table: Oid,
     pub(super) commit: Option<CommitInfo>,
 }
 

@@ -1,5 +1,6 @@
 //! Whether a column's name suggests a credential. A published credential cannot be taken back, so a doubt counts as yes.
 
+use crate::common::table::Oid;
 use crate::source::catalog::Column;
 
 /// These count anywhere in a word, because a name in upper or lower case may have no separators.
@@ -32,9 +33,9 @@ const METADATA: &str = "count at on date time id type kind length limit usage us
 const GENERIC: &str = "key value code hash digest";
 
 /// `boolean`, `date`, `timestamp`, `timestamptz` and `interval`.
-const HARMLESS_TYPES: [u32; 5] = [16, 1082, 1114, 1184, 1186];
+const HARMLESS_TYPES: [Oid; 5] = [Oid(16), Oid(1082), Oid(1114), Oid(1184), Oid(1186)];
 /// `bigint`, `smallint` and `integer`.
-const INTEGER_TYPES: [u32; 3] = [20, 21, 23];
+const INTEGER_TYPES: [Oid; 3] = [Oid(20), Oid(21), Oid(23)];
 
 pub(super) fn suggests_credential(table: &str, column: &Column) -> bool {
     let mut parts = words(&column.name);
@@ -104,9 +105,9 @@ fn words(name: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    const TEXT: u32 = 25;
+    const TEXT: Oid = Oid(25);
 
-    fn suggests(table: &str, name: &str, type_oid: u32) -> bool {
+    fn suggests(table: &str, name: &str, type_oid: Oid) -> bool {
         let column = Column {
             name: name.to_owned(),
             type_oid,
@@ -123,10 +124,10 @@ mod tests {
         for name in names.split_whitespace() {
             assert!(suggests("users", name, TEXT), "{name}");
         }
-        assert!(suggests("users", "pin", 23));
+        assert!(suggests("users", "pin", Oid(23)));
         for name in ["session_id", "sessionId", "id", "sid", "key"] {
             assert!(
-                suggests("sessions", name, TEXT) && !suggests("sessions", name, 20),
+                suggests("sessions", name, TEXT) && !suggests("sessions", name, Oid(20)),
                 "{name}"
             );
         }
@@ -141,6 +142,9 @@ mod tests {
         for name in names.split_whitespace() {
             assert!(!suggests("users", name, TEXT), "{name}");
         }
-        assert!(!suggests("calls", "input_tokens", 23) && !suggests("users", "has_password", 16));
+        assert!(
+            !suggests("calls", "input_tokens", Oid(23))
+                && !suggests("users", "has_password", Oid(16))
+        );
     }
 }

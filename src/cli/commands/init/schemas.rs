@@ -10,6 +10,7 @@ use serde_json::json;
 use super::files;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::TableFilter;
 use crate::postgres::{Session, identifier, literal};
 use crate::source::catalog::{Catalog, Publication, Table, oid_array};
@@ -60,9 +61,9 @@ impl Schemas {
                 && without_lists.names(&table.name)
                 && named.iter().all(|it| it.oid != table.oid)
         });
-        let selected: BTreeSet<u32> = tables.iter().chain(named).map(|it| it.oid).collect();
+        let selected: BTreeSet<Oid> = tables.iter().chain(named).map(|it| it.oid).collect();
         tables.retain(|table| !table.ancestors.iter().any(|oid| selected.contains(oid)));
-        let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+        let oids: Vec<Oid> = tables.iter().map(|table| table.oid).collect();
         catalog.tables(&oids).await
     }
 

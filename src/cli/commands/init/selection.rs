@@ -13,6 +13,7 @@ use super::schemas::{Schemas, escaped};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
 use crate::common::shell::option;
+use crate::common::table::Oid;
 use crate::config::ColumnMismatch;
 use crate::postgres::Session;
 use crate::source::catalog::{Catalog, Column, Publication, Table};
@@ -324,12 +325,12 @@ fn with_options(goal: &str, name: &str, values: &[String]) -> Step {
 /// The tables, and those that inherit from them: a publication gets these too.
 async fn with_children(session: &Session, mut tables: Vec<Table>) -> Result<Vec<Table>, Failure> {
     let catalog = Catalog::new(session);
-    let named: HashSet<u32> = tables.iter().map(|table| table.oid).collect();
+    let named: HashSet<Oid> = tables.iter().map(|table| table.oid).collect();
     let mut children = catalog.all_tables().await?;
     children.retain(|table| {
         !named.contains(&table.oid) && table.parents.iter().any(|oid| named.contains(oid))
     });
-    let children: Vec<u32> = children.iter().map(|table| table.oid).collect();
+    let children: Vec<Oid> = children.iter().map(|table| table.oid).collect();
     tables.extend(catalog.tables(&children).await?);
     Ok(tables)
 }

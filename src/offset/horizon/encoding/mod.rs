@@ -13,6 +13,7 @@ use super::{
     StoredRouting, Witness, XminSample,
 };
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::kafka::TopicEnds;
 use outbox_loss::StoredLoss;
@@ -53,7 +54,7 @@ struct StoredHorizon {
     scope: RowScope,
     members: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    late: Vec<(u32, String, i64, Option<StoredWitness>)>,
+    late: Vec<(Oid, String, i64, Option<StoredWitness>)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     held: BTreeMap<String, StoredSample>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -79,7 +80,7 @@ struct StoredHorizon {
     #[serde(skip_serializing_if = "Option::is_none")]
     open_cause: Option<StoredLoss>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    dismissed_late: Vec<u32>,
+    dismissed_late: Vec<Oid>,
     #[serde(skip_serializing_if = "Option::is_none")]
     routing: Option<StoredRouting>,
 }
@@ -303,7 +304,7 @@ mod tests {
             scope: RowScope::From(XidTime::for_test(7, 8)),
             members: 9,
             late: vec![LateJoin {
-                oid: 4,
+                oid: Oid(4),
                 table: table.clone(),
                 noticed_ms: 5,
                 witness: Some(at_second(1).1),
@@ -312,7 +313,7 @@ mod tests {
             recovered: vec![(table, 6)],
             verified: Some(VerifiedPosition {
                 below: FullXid::new(9),
-                members: vec![4],
+                members: vec![Oid(4)],
                 ..VerifiedPosition::default()
             }),
             uncompared: Some(3),
@@ -322,7 +323,7 @@ mod tests {
                 delivered: vec![5],
                 until: Some(XidTime::for_test(6, 7)),
             }),
-            dismissed_late: vec![11],
+            dismissed_late: vec![Oid(11)],
             routing: Some(StoredRouting {
                 properties: 1,
                 converters: 2,

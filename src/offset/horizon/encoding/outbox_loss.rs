@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::Oid;
 use crate::common::xid::XidTime;
 use crate::offset::horizon::{OutboxLoss, OutboxLossKind};
 
@@ -21,7 +22,7 @@ pub(super) struct StoredLoss {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tables: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    oids: Vec<u32>,
+    oids: Vec<Oid>,
     since: XidTime,
 }
 

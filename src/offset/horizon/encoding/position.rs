@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::horizon::verified::Renewals;
 use crate::offset::horizon::{
@@ -37,7 +38,7 @@ pub(super) struct StoredPosition {
     row_filters: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rerouted: Option<XidTime>,
-    members: Vec<u32>,
+    members: Vec<Oid>,
     baseline: Option<TableBaseline>,
     has_unsettled_changes: bool,
     renewed_below: FullXid,

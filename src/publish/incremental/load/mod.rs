@@ -26,6 +26,7 @@ use super::jobs::Job;
 use super::queue::{Queue, StoredQueue, decode, index_by_oid};
 use super::stored_tables::list_tables;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::observability::SnapshotPhase;
 use crate::offset::{Ending, ExistingRowsLoss};
@@ -46,8 +47,8 @@ pub(super) use progress::LoadProgress;
 pub(in crate::publish) async fn plan_load(
     ready: &Prepared,
     tables: &[&Table],
-    withheld: &[u32],
-) -> Result<Vec<u32>, Failure> {
+    withheld: &[Oid],
+) -> Result<Vec<Oid>, Failure> {
     let connector = &ready.connector;
     let log = ready.store.snapshots();
     let stored = log.current();
@@ -76,7 +77,7 @@ pub(in crate::publish) async fn plan_load(
         );
     }
     let deferred = jobs.iter().map(|job| job.oid).collect();
-    let mut decided: HashSet<u32> = tables.iter().map(|it| it.oid).collect();
+    let mut decided: HashSet<Oid> = tables.iter().map(|it| it.oid).collect();
     decided.extend(withheld);
     let mut work: StoredQueue = decode(stored.whole_work().as_deref()).unwrap_or_default();
     work.begin_load(jobs, &decided);
@@ -133,7 +134,7 @@ pub(crate) fn load_obstacle(
 
 impl StoredQueue {
     /// Starts a load of `jobs`. An earlier load keeps only its tables whose OIDs are not in `decided`.
-    fn begin_load(&mut self, jobs: Vec<Job>, decided: &HashSet<u32>) {
+    fn begin_load(&mut self, jobs: Vec<Job>, decided: &HashSet<Oid>) {
         for id in self
             .jobs
             .ids_where(|it| it.is_initial && decided.contains(&it.oid))
@@ -162,10 +163,10 @@ impl Queue {
     /// `owed` table.
     pub(super) fn continue_load(
         &mut self,
-        owed: impl Iterator<Item = (u32, String)>,
+        owed: impl Iterator<Item = (Oid, String)>,
         tables: &[CapturedTable],
     ) {
-        let (oids, labels): (HashSet<u32>, HashSet<String>) = owed.unzip();
+        let (oids, labels): (HashSet<Oid>, HashSet<String>) = owed.unzip();
         for table in tables {
             if !oids.contains(&table.origin.oid) && !labels.contains(&table.label) {
                 continue;
@@ -196,7 +197,7 @@ impl Queue {
             );
             self.end(*id, SnapshotPhase::Stopped, None);
         }
-        let is_gone = |oid: u32| !by_oid.contains_key(&oid);
+        let is_gone = |oid: Oid| !by_oid.contains_key(&oid);
         self.work.load.forget_failures_of(is_gone) || !excluded.is_empty()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::Oid;
 use crate::observability::{InitialLoad, SnapshotPhase};
 use crate::publish::incremental::jobs::{Job, Jobs};
 use crate::source::incremental::Wanted;
@@ -20,7 +21,7 @@ pub(in crate::publish::incremental) struct LoadProgress {
     tables_done: usize,
     tables_failed: usize,
     /// The OIDs of the first tables that have failed or were stopped.
-    unloaded: BTreeSet<u32>,
+    unloaded: BTreeSet<Oid>,
     /// Only then may its completion clear the possible loss, which could otherwise be about an earlier load's tables.
     #[serde(rename = "has_raised_doubt")]
     pub(super) has_raised_loss: bool,
@@ -73,7 +74,7 @@ impl LoadProgress {
         }
     }
 
-    pub(super) fn add_failure(&mut self, oid: u32) {
+    pub(super) fn add_failure(&mut self, oid: Oid) {
         self.has_new_failure = true;
         if self.unloaded.len() >= MAX_UNLOADED || self.unloaded.insert(oid) {
             self.tables_failed += 1;
@@ -85,7 +86,7 @@ impl LoadProgress {
     }
 
     /// Forgets the failures of the tables that are gone, and returns whether there were any.
-    pub(super) fn forget_failures_of(&mut self, is_gone: impl Fn(u32) -> bool) -> bool {
+    pub(super) fn forget_failures_of(&mut self, is_gone: impl Fn(Oid) -> bool) -> bool {
         let gone = self.unloaded.extract_if(.., |oid| is_gone(*oid)).count();
         self.tables_failed = self.tables_failed.saturating_sub(gone);
         gone > 0

@@ -7,7 +7,7 @@ use crate::offset::SnapshotMembers;
 use crate::publish::incremental::waits::{FailedStep, JobObstacle};
 
 fn job(oid: u32) -> Job {
-    Job::new(format!("s.t{oid}"), oid, Wanted::All)
+    Job::new(format!("s.t{oid}"), Oid(oid), Wanted::All)
 }
 
 fn load_of(tables: u32) -> Queue {
@@ -68,7 +68,7 @@ fn an_unloaded_table_needs_a_whole_snapshot_or_a_drop() {
         assert!(queue.work.load.take_new_failure());
     }
     let mut queue = restarted(queue);
-    assert!(queue.work.load.forget_failures_of(|oid| oid == 1));
+    assert!(queue.work.load.forget_failures_of(|oid| oid == Oid(1)));
     for wanted in [Wanted::Where("id > 1".to_owned()), Wanted::All] {
         assert_eq!(state(&queue), Some(SnapshotPhase::Failed));
         assert!(checkpoint(&mut queue, 1).has_unfinished_load());
@@ -96,9 +96,11 @@ fn failures_beyond_the_stored_list_last_until_a_dismissal() {
 fn a_new_snapshot_replaces_only_the_tables_that_it_covers() {
     let mut queue = load_of(3);
     queue.work.jobs.front_mut().unwrap().scan.rows = 7;
-    queue.work.begin_load(vec![job(2)], &HashSet::from([1, 2]));
+    queue
+        .work
+        .begin_load(vec![job(2)], &HashSet::from([Oid(1), Oid(2)]));
     let jobs = queue.work.jobs.iter().map(|it| (it.oid, it.scan.rows));
-    assert_eq!(Vec::from_iter(jobs), [(0, 0), (2, 0)]);
+    assert_eq!(Vec::from_iter(jobs), [(Oid(0), 0), (Oid(2), 0)]);
     assert_eq!(queue.work.jobs.initial_count(), 2);
 }
 

@@ -18,6 +18,7 @@ use super::wait::combine_failures;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::config::{SnapshotMode, SourceConnector, Worker};
 use crate::observability::Awaited;
 use crate::offset::{OffsetStore, TableWait};
@@ -182,7 +183,7 @@ fn report_wait(context: &Context, problem: &Diagnostic) {
 /// The catalog's version for the selected tables. It is read before they are checked, so that a change
 /// during the check leads to another check.
 struct CatalogVersion {
-    oids: Vec<u32>,
+    oids: Vec<Oid>,
     version: String,
 }
 

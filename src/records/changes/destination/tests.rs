@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::row::Column;
 use crate::records::record_shape;
 use crate::source::row::{ColumnFacts, PgType, PgTypeKind};
@@ -46,7 +46,7 @@ fn shape(settings: &str) -> RecordShape {
     );
     let connector = SourceConnector::for_test(&pairs);
     let mut relation = Relation {
-        oid: 1,
+        oid: Oid(1),
         name: TableName::new("public", "item"),
         replica_identity: b'd',
         columns: Vec::new(),
@@ -63,12 +63,12 @@ fn shape(settings: &str) -> RecordShape {
         relation.columns.push(Column {
             name: name.to_owned(),
             key: name == "id",
-            type_oid: 0,
+            type_oid: Oid(0),
             type_modifier,
         });
         facts.columns.push(ColumnFacts {
             pg_type: Arc::new(PgType {
-                oid: 0,
+                oid: Oid(0),
                 schema: "pg_catalog".to_owned(),
                 name: type_name.to_owned(),
                 kind: PgTypeKind::Base,

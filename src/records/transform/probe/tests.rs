@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{found_fields, hidden_columns};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::row::Column;
 use crate::records::transform::tests::connector;
 use crate::source::Hiding;
@@ -26,18 +26,18 @@ fn people() -> (Relation, TableFacts) {
     let columns = COLUMNS.map(|(name, _)| Column {
         name: name.to_owned(),
         key: name == "id",
-        type_oid: 0,
+        type_oid: Oid(0),
         type_modifier: -1,
     });
     let relation = Relation {
-        oid: 1,
+        oid: Oid(1),
         name: TableName::new("public", "people"),
         replica_identity: b'd',
         columns: columns.into(),
     };
     let facts = COLUMNS.map(|(_, type_name)| ColumnFacts {
         pg_type: Arc::new(PgType {
-            oid: 0,
+            oid: Oid(0),
             schema: "pg_catalog".to_owned(),
             name: type_name.to_owned(),
             kind: PgTypeKind::Base,

@@ -3,7 +3,7 @@
 use super::ComparedTable;
 use super::query::column_or_null;
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::{Session, literal, sample_row};
 
 /// Whether the cutoff in a schema's `walpost_cleanup` is that of its table with this name. The row names no
@@ -39,7 +39,7 @@ impl CleanupSigns {
             format!("(date_part('epoch', now()) - date_part('epoch', {time})) / 86400")
         };
         let cutoffs = TableName::new(&table.state.name.schema, "walpost_cleanup").quoted();
-        let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
+        let oids: Vec<String> = table.members.keys().map(Oid::to_string).collect();
         let sql = format!(
             "SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \

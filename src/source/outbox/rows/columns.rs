@@ -1,11 +1,12 @@
 //! Which columns of an outbox table identify, date and order its events.
 
+use crate::common::table::Oid;
 use crate::config::{RecoveryOptions, Router};
 
-pub(super) const UUID: u32 = 2950;
-pub(super) const INTEGERS: [u32; 3] = [20, 21, 23];
-const TIMESTAMP: u32 = 1114;
-const TIMESTAMPS: [u32; 2] = [TIMESTAMP, 1184];
+pub(super) const UUID: Oid = Oid(2950);
+pub(super) const INTEGERS: [Oid; 3] = [Oid(20), Oid(21), Oid(23)];
+const TIMESTAMP: Oid = Oid(1114);
+const TIMESTAMPS: [Oid; 2] = [TIMESTAMP, Oid(1184)];
 
 /// Usual names of a version column, in lower case and without `_`, the most certain first.
 const VERSION_NAMES: &[&str] = &[
@@ -36,12 +37,12 @@ const TIME_NAMES: &[&str] = &[
 ];
 
 /// A column's name and type OID.
-type Column<'a> = (&'a str, u32);
+type Column<'a> = (&'a str, Oid);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RowColumns {
     pub(crate) id: Option<String>,
-    pub(super) id_type: u32,
+    pub(super) id_type: Oid,
     pub(crate) key: Option<String>,
     /// `key` names a computed column, which SQL cannot read.
     pub(crate) key_is_computed: bool,
@@ -67,8 +68,8 @@ pub(crate) struct RowColumns {
 impl RowColumns {
     pub(crate) fn find(columns: &[Column<'_>], router: &Router, options: &RecoveryOptions) -> Self {
         let named = |name: &str| columns.iter().copied().find(|column| column.0 == name);
-        let typed = |name: &str, types: &[u32]| named(name).filter(|c| types.contains(&c.1));
-        let usual = |names: &[&str], types: &[u32]| {
+        let typed = |name: &str, types: &[Oid]| named(name).filter(|c| types.contains(&c.1));
+        let usual = |names: &[&str], types: &[Oid]| {
             let plain = |column: &Column<'_>| column.0.to_lowercase().replace('_', "");
             let fitting = columns.iter().filter(|column| types.contains(&column.1));
             let find = |name: &&str| fitting.clone().find(|column| plain(column) == *name);
@@ -99,7 +100,7 @@ impl RowColumns {
         let computed = |name: &str| router.computed_column(name).map(|it| it.name.clone());
         Self {
             id: name(named(&router.id)),
-            id_type: named(&router.id).map_or(0, |(_, type_oid)| type_oid),
+            id_type: named(&router.id).map_or(Oid::INVALID, |(_, type_oid)| type_oid),
             key: computed(&router.key).or(name(named(&router.key))),
             key_is_computed: computed(&router.key).is_some(),
             route: computed(&router.route_by).or(name(named(&router.route_by))),

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use super::RowId;
 use super::place::Tid;
+use crate::common::table::Oid;
 
 /// For each row, a number that it shares with the rows of the same key and routing value.
 pub(crate) type KeyNumbers = BTreeMap<RowId, usize>;
@@ -14,8 +15,8 @@ pub(crate) type KeyNumbers = BTreeMap<RowId, usize>;
 ///
 /// `width_bucket` is a binary search. For a join with the list, the planner could choose a nested loop, because
 /// it cannot estimate conditions on system columns.
-pub(super) fn expression(rows: impl Iterator<Item = (u32, Tid, usize)>) -> String {
-    let mut arrays: BTreeMap<u32, (String, String)> = BTreeMap::new();
+pub(super) fn expression(rows: impl Iterator<Item = (Oid, Tid, usize)>) -> String {
+    let mut arrays: BTreeMap<Oid, (String, String)> = BTreeMap::new();
     let mut rows = rows.peekable();
     while let Some((oid, Tid { block, item }, number)) = rows.next() {
         let (tids, numbers) = arrays.entry(oid).or_default();
@@ -47,7 +48,7 @@ mod tests {
     #[test]
     fn a_row_between_the_listed_ones_does_not_get_its_neighbors_number() {
         let rows = [(7, 1, 0), (7, 2, 1), (7, 4, 0), (8, 5, 1)];
-        let rows = rows.map(|(oid, item, number)| (oid, Tid { block: 0, item }, number));
+        let rows = rows.map(|(oid, item, number)| (Oid(oid), Tid { block: 0, item }, number));
         assert_eq!(
             expression(rows.into_iter()).replace('"', ""),
             "CASE tableoid WHEN 0::oid THEN -1 \

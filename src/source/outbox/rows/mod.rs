@@ -24,6 +24,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid};
 use crate::config::Database;
 use crate::postgres::Session;
@@ -133,13 +134,13 @@ pub(crate) struct OutboxReader {
     current: Option<CurrentStatement>,
     /// The descriptions of the tables and partitions from which the current statement has returned rows, by
     /// OID.
-    relations: FastMap<u32, Arc<Relation>>,
+    relations: FastMap<Oid, Arc<Relation>>,
     /// The buffered bytes of a row that is held back until the description of its table has been returned.
     deferred: Option<Range<usize>>,
     /// The rows to return from each of the statements that read the selections, if not all.
     wanted: Vec<Arc<HashSet<RowId>>>,
     /// The number that stands for each table or partition in a [`RowId`], by OID.
-    table_numbers: FastMap<u32, u64>,
+    table_numbers: FastMap<Oid, u64>,
     /// The rows being read have only the columns that identify and date their records.
     is_brief: bool,
     /// The doubts about the order of [`OutboxReader::select_in_order`] that have yet to be logged.
@@ -267,7 +268,7 @@ impl OutboxReader {
         selections: &[Selection],
         mut wanted: HashSet<RowId>,
         deferred: &[HashSet<RowId>],
-        updated_tables: &HashSet<u32>,
+        updated_tables: &HashSet<Oid>,
         keys: &KeyNumbers,
         read: OrderedRead,
     ) {
@@ -355,8 +356,8 @@ impl OutboxReader {
     }
 
     /// The OIDs of the table, its partitions and children, by their numbers in a [`RowId`].
-    fn oids_by_number(&self, table: &ComparedTable) -> FastMap<u64, u32> {
-        let numbered = |oid: u32| Some((*self.table_numbers.get(&oid)?, oid));
+    fn oids_by_number(&self, table: &ComparedTable) -> FastMap<u64, Oid> {
+        let numbered = |oid: Oid| Some((*self.table_numbers.get(&oid)?, oid));
         table.member_oids().filter_map(numbered).collect()
     }
 
@@ -489,7 +490,7 @@ impl OutboxReader {
 
     /// The id of the row with this `ctid` in the table `tableoid`; `None` if no row of that table has been
     /// read.
-    fn row_id(&self, tableoid: u32, Tid { block, item }: Tid) -> Option<RowId> {
+    fn row_id(&self, tableoid: Oid, Tid { block, item }: Tid) -> Option<RowId> {
         let table = self.table_numbers.get(&tableoid)?;
         Some(table << TID_BITS | u64::from(block) << ITEM_BITS | u64::from(item))
     }

@@ -6,6 +6,7 @@ use super::Selection;
 use super::columns::INTEGERS;
 use super::place::{BlockRange, Tid};
 use super::table::ComparedTable;
+use crate::common::table::Oid;
 use crate::common::xid::FullXid;
 use crate::postgres::{identifier, literal};
 
@@ -83,7 +84,7 @@ pub(crate) enum OrderedRead {
 pub(crate) const UNKNOWN_COMMAND: u32 = u32::MAX;
 
 /// The `ctid` of some rows, as block and item, by `tableoid`.
-pub(super) type Tids = BTreeMap<u32, Vec<Tid>>;
+pub(super) type Tids = BTreeMap<Oid, Vec<Tid>>;
 
 /// `cmin` as a sortable value.
 const COMMAND_ID: &str = "cmin::text::bigint";
@@ -121,7 +122,7 @@ pub(crate) enum Condition {
     CommitTimeFrom(i64),
     /// Selects the rows of the partitions or children with these OIDs; given a transaction id, only those
     /// from that id on.
-    InTables(Vec<u32>, Option<FullXid>),
+    InTables(Vec<Oid>, Option<FullXid>),
     IdIn(Vec<String>),
     /// Selects the rows at these places of the reader's snapshot.
     At(Tids),
@@ -243,8 +244,8 @@ fn timestamp(us: i64) -> String {
     )
 }
 
-pub(super) fn in_tables(oids: &[u32]) -> String {
-    let oids: Vec<String> = oids.iter().map(u32::to_string).collect();
+pub(super) fn in_tables(oids: &[Oid]) -> String {
+    let oids: Vec<String> = oids.iter().map(Oid::to_string).collect();
     format!("tableoid = ANY ('{{{}}}'::oid[])", oids.join(","))
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::query::column_or_null;
 use super::{BlockRange, ComparedTable, Condition, OutboxReader};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid};
 use crate::offset::{ChangeCounts, RowChecksum};
 use crate::postgres::{NamedRow, Session, epoch_microseconds, identifier, literal, number};
@@ -175,10 +176,10 @@ fn checksum(table: &ComparedTable, columns: usize) -> String {
 /// The updates and the deletes of these tables in the server's statistics. `None` on a standby, which counts none.
 pub(crate) async fn counted_changes(
     session: &Session,
-    tables: &[u32],
+    tables: &[Oid],
 ) -> Result<Option<ChangeCounts>, Failure> {
     const ATTEMPT: &str = "read table statistics";
-    let oids: Vec<String> = tables.iter().map(u32::to_string).collect();
+    let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = format!(
         "SELECT pg_is_in_recovery() AS is_standby, coalesce(sum(pg_stat_get_tuples_updated(o)), 0) AS updates, \
          coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) AS deletes FROM unnest('{{{}}}'::oid[]) o",
@@ -195,8 +196,8 @@ pub(crate) async fn counted_changes(
 
 /// The size of these tables at their last vacuum or analysis, without indexes and TOAST. Unlike `pg_relation_size`,
 /// this waits for no lock.
-pub(crate) async fn estimated_bytes(session: &Session, tables: &[u32]) -> Result<u64, Failure> {
-    let oids: Vec<String> = tables.iter().map(u32::to_string).collect();
+pub(crate) async fn estimated_bytes(session: &Session, tables: &[Oid]) -> Result<u64, Failure> {
+    let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = format!(
         "SELECT coalesce(sum(greatest(relpages, 0)), 0) * current_setting('block_size')::bigint \
          FROM pg_class WHERE oid = ANY ('{{{}}}'::oid[])",
@@ -209,7 +210,7 @@ pub(crate) async fn estimated_bytes(session: &Session, tables: &[u32]) -> Result
 /// none.
 pub(crate) async fn counted_deletes(
     session: &Session,
-    tables: &[u32],
+    tables: &[Oid],
 ) -> Result<Option<u64>, Failure> {
     let changes = counted_changes(session, tables).await?;
     Ok(changes.map(|counts| counts.deletes))

@@ -9,7 +9,7 @@ use super::columns::RowColumns;
 use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::{FullXid, Xid};
 use crate::config::{RecoveryOptions, Router, SourceConnector};
 use crate::postgres::{
@@ -35,13 +35,13 @@ pub(crate) struct ComparedTable {
     /// The SQL condition of the property `mark.unsent.condition`.
     pub(crate) unsent_condition: Option<String>,
     /// The tables, partitions or children that hold the outbox table's rows, by OID.
-    pub(super) members: BTreeMap<u32, Member>,
+    pub(super) members: BTreeMap<Oid, Member>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Member {
     /// The OID under which the stream sends the rows of this table, partition or child.
-    sent_oid: u32,
+    sent_oid: Oid,
     /// The name under which the connector routes the rows of this table, partition or child.
     sent_name: TableName,
     is_published: bool,
@@ -120,8 +120,8 @@ fn members(
     root: &Table,
     children: &[Table],
     publication: &Publication,
-    row_filters: &HashMap<u32, String>,
-) -> BTreeMap<u32, Member> {
+    row_filters: &HashMap<Oid, String>,
+) -> BTreeMap<Oid, Member> {
     let member = |sender: &Table, name: &TableName| Member {
         sent_oid: sender.oid,
         sent_name: name.clone(),
@@ -353,7 +353,7 @@ impl ComparedTable {
     }
 
     /// The OIDs of the tables whose rows the stream has.
-    pub(crate) fn published_members(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn published_members(&self) -> impl Iterator<Item = Oid> {
         let members = self.members.iter();
         members.filter_map(|(oid, member)| member.is_published.then_some(*oid))
     }
@@ -368,24 +368,24 @@ impl ComparedTable {
     }
 
     /// The tables that hold the rows of `oid`, which is this table or one of its partitions or children.
-    pub(crate) fn members_of(&self, oid: u32) -> Vec<u32> {
+    pub(crate) fn members_of(&self, oid: Oid) -> Vec<Oid> {
         let members = self.members.keys().copied();
         let is_root = self.state.partitioned && oid == self.state.oid;
         members.filter(|member| is_root || *member == oid).collect()
     }
 
-    pub(crate) fn member_oids(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn member_oids(&self) -> impl Iterator<Item = Oid> {
         self.members.keys().copied()
     }
 
     /// This table with only the partitions or children whose OIDs are wanted; `None` if none is.
-    pub(crate) fn with_members(&self, is_wanted: impl Fn(u32) -> bool) -> Option<Self> {
+    pub(crate) fn with_members(&self, is_wanted: impl Fn(Oid) -> bool) -> Option<Self> {
         let mut part = self.member_oids().any(&is_wanted).then(|| self.clone())?;
         part.members.retain(|oid, _| is_wanted(*oid));
         Some(part)
     }
 
-    pub(super) fn has_member(&self, oid: u32) -> bool {
+    pub(super) fn has_member(&self, oid: Oid) -> bool {
         self.members.contains_key(&oid)
     }
 
@@ -417,7 +417,7 @@ impl ComparedTable {
             .collect()
     }
 
-    pub(crate) fn oid(&self) -> u32 {
+    pub(crate) fn oid(&self) -> Oid {
         self.state.oid
     }
 
@@ -438,7 +438,7 @@ impl ComparedTable {
 
     /// Describes the table or partition `tableoid` as the stream would, from the result columns of
     /// `statement`.
-    pub(super) fn relation(&self, tableoid: u32, statement: &Relation) -> Option<Relation> {
+    pub(super) fn relation(&self, tableoid: Oid, statement: &Relation) -> Option<Relation> {
         let member = self.members.get(&tableoid)?;
         let count = statement.columns.len().checked_sub(EXTRA_COLUMNS)?;
         Some(Relation {
@@ -453,7 +453,7 @@ impl ComparedTable {
     /// their row filters.
     pub(crate) fn source(&self) -> String {
         let name = self.state.qualified();
-        let mut by_filter: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        let mut by_filter: BTreeMap<&str, Vec<Oid>> = BTreeMap::new();
         for (oid, member) in &self.members {
             let filter = member.row_filter.as_deref().unwrap_or("true");
             by_filter.entry(filter).or_default().push(*oid);
@@ -507,9 +507,9 @@ impl OutboxReader {
     pub(crate) async fn activity(
         &mut self,
         table: &ComparedTable,
-        members: Option<&[u32]>,
+        members: Option<&[Oid]>,
     ) -> Result<TableActivity, Failure> {
-        let all: Vec<u32> = table.members.keys().copied().collect();
+        let all: Vec<Oid> = table.members.keys().copied().collect();
         let sql = changes::activity(members.unwrap_or(&all));
         let row = self
             .snapshot

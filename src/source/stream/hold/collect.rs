@@ -16,6 +16,7 @@ use super::{Ahead, is_change, is_description};
 use crate::common::error::Failure;
 use crate::common::lsn::CommitInfo;
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::{Frame, Session};
 use crate::source::pgoutput::{self, Message};
@@ -29,12 +30,12 @@ pub(super) struct Collector {
     spool: Spool,
     /// The size of the spooled changes after the first, which is in memory in any case.
     bytes: usize,
-    tables: FastMap<u32, TableKind>,
+    tables: FastMap<Oid, TableKind>,
     /// The outboxes' layouts, in the order of their descriptions.
     layouts: Vec<Arc<OutboxLayout>>,
     has_outbox_updates: bool,
     /// The outboxes that have an update without an old row.
-    without_old_row: BTreeSet<u32>,
+    without_old_row: BTreeSet<Oid>,
     /// Whether the publication has updates, once that is known.
     publishes_updates: Option<bool>,
     /// A task of its own, because a paused pipeline does not poll the source.
@@ -220,7 +221,7 @@ impl Source {
     }
 
     /// Unless the window describes the table, the description from before the window applies.
-    fn table_kind(&self, collector: &mut Collector, oid: u32) -> TableKind {
+    fn table_kind(&self, collector: &mut Collector, oid: Oid) -> TableKind {
         if let Some(kind) = collector.tables.get(&oid) {
             return *kind;
         }

@@ -13,6 +13,7 @@ use super::shape::{RowChange, Shape};
 use super::spool::Spool;
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::postgres::row::{Cell, OwnedTuple};
 
 /// Stands for some values of a row. With a full replica identity, a key is as large as its row.
@@ -24,7 +25,7 @@ pub(super) struct Merger {
     /// The first half of each key that an update names.
     updated_keys: HashSet<u64, foldhash::fast::RandomState>,
     /// By table, the shape of its last change.
-    last_shapes: FastMap<u32, usize>,
+    last_shapes: FastMap<Oid, usize>,
     inserted: InsertedRows,
     /// By their metadata, the rows of partitions that were inserted without a payload.
     without_payload: FastMap<Digest, usize>,
@@ -45,7 +46,7 @@ struct InsertedRow {
     /// The places of its updates.
     updates: SmallVec<u64, 2>,
     /// The table that has the row now, and its key there.
-    table: u32,
+    table: Oid,
     key: Digest,
 }
 
@@ -355,10 +356,10 @@ fn metadata<'a>(shape: &Shape, cell: impl Fn(usize) -> Cell<'a>) -> Digest {
 }
 
 /// Two outputs of SipHash. Its key is secret, so an application cannot choose values that collide.
-fn digest<'a>(oid: u32, slots: &[usize], cell: impl Fn(usize) -> Cell<'a>) -> Digest {
+fn digest<'a>(oid: Oid, slots: &[usize], cell: impl Fn(usize) -> Cell<'a>) -> Digest {
     static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let mut hasher = SECRET.build_hasher();
-    hasher.write_u32(oid);
+    hasher.write_u32(oid.0);
     for slot in slots {
         cell(*slot).hash(&mut hasher);
     }

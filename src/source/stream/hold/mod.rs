@@ -27,6 +27,7 @@ use self::window::{Window, WindowEnd};
 use super::Source;
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::config::Database;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame};
 use crate::postgres::row::{OwnedTuple, Tuple};
@@ -41,7 +42,7 @@ pub(super) struct Hold {
     database: Database,
     /// How many bytes of a window's changes may stay in memory.
     limit: usize,
-    outboxes: FastMap<u32, Arc<OutboxLayout>>,
+    outboxes: FastMap<Oid, Arc<OutboxLayout>>,
     partitions: PartitionKeys,
     stage: Stage,
     /// The row of the last [`Merging::Merged`].
@@ -249,7 +250,7 @@ impl Source {
     #[inline]
     pub(super) fn hold_insert(
         &mut self,
-        oid: u32,
+        oid: Oid,
         lsn: u64,
         message: &Range<usize>,
     ) -> Result<Merging, Failure> {
@@ -275,7 +276,7 @@ impl Source {
     }
 
     /// Whether the insert being handled is that of an outbox row without a payload.
-    fn lacks_payload(&self, oid: u32, message: &Range<usize>) -> bool {
+    fn lacks_payload(&self, oid: Oid, message: &Range<usize>) -> bool {
         let row = Tuple::new(self.bytes(message.clone()), &self.spans);
         self.hold
             .outboxes
@@ -342,7 +343,7 @@ impl Source {
 
     fn merge_insert(
         &mut self,
-        oid: u32,
+        oid: Oid,
         lsn: u64,
         message: &Range<usize>,
     ) -> Result<Merging, Failure> {

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use super::table::OutboxLayout;
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::postgres::row::{Cell, Span};
 use crate::source::pgoutput::{self, Message};
 use crate::source::row::Relation;
 
 /// By the OID of each partitioned outbox, the key columns of the partitions that the stream has described.
-pub(super) type PartitionKeys = FastMap<u32, BTreeSet<String>>;
+pub(super) type PartitionKeys = FastMap<Oid, BTreeSet<String>>;
 
 /// A layout in terms of slots.
 pub(super) struct Shape {
@@ -47,11 +48,11 @@ pub(super) enum RowChange<'a> {
 pub(super) fn shapes(
     layouts: &[Arc<OutboxLayout>],
     partitions: &PartitionKeys,
-    without_old_row: &BTreeSet<u32>,
+    without_old_row: &BTreeSet<Oid>,
 ) -> Vec<Shape> {
     let mut names: Vec<&str> = Vec::new();
     let mut shapes: Vec<Shape> = Vec::new();
-    let mut by_table: FastMap<u32, Vec<usize>> = FastMap::default();
+    let mut by_table: FastMap<Oid, Vec<usize>> = FastMap::default();
     for layout in layouts {
         let relation = &layout.relation;
         let earlier = by_table.entry(relation.oid).or_default();
@@ -140,7 +141,7 @@ fn sorted_slots(slots: &[usize], positions: &[usize]) -> Vec<usize> {
 }
 
 impl Shape {
-    pub(super) fn table(&self) -> u32 {
+    pub(super) fn table(&self) -> Oid {
         self.layout.relation.oid
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::common::table::Oid;
 use crate::config::Router;
 use crate::postgres::row::Cell;
 use crate::source::row::Relation;
@@ -11,7 +12,7 @@ use crate::source::row::Relation;
 pub(super) struct OutboxLayout {
     pub(super) relation: Arc<Relation>,
     /// The OID of the table that it is a partition of, or else its own.
-    pub(super) root: u32,
+    pub(super) root: Oid,
     /// The columns of the event id.
     pub(super) id: Vec<usize>,
     /// The columns that reach only the payload.
@@ -21,7 +22,7 @@ pub(super) struct OutboxLayout {
 }
 
 impl OutboxLayout {
-    pub(super) fn new(relation: Arc<Relation>, root: u32, router: &Router) -> Self {
+    pub(super) fn new(relation: Arc<Relation>, root: Oid, router: &Router) -> Self {
         let optional = [
             &router.key_fallback,
             &router.timestamp,

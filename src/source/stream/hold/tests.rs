@@ -9,7 +9,7 @@ use super::spool::Spool;
 use super::table::OutboxLayout;
 use super::window::{Window, WindowEnd};
 use crate::common::record::FastMap;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{TransformKind, WorkerPairs, source_from_pairs};
 use crate::postgres::row::{Cell, Column, Tuple};
 use crate::source::pgoutput;
@@ -28,11 +28,11 @@ fn relation(oid: u32, replica_identity: u8, columns: &str) -> Relation {
     let columns = columns.split(' ').map(|name| Column {
         name: name.trim_start_matches('*').to_owned(),
         key: name.starts_with('*'),
-        type_oid: 25,
+        type_oid: Oid(25),
         type_modifier: -1,
     });
     Relation {
-        oid,
+        oid: Oid(oid),
         name: TableName::new("public", "outbox"),
         replica_identity,
         columns: columns.collect(),
@@ -74,7 +74,7 @@ fn layout(relation: Relation) -> OutboxLayout {
     let TransformKind::EventRouter(router) = &connector.routing.transforms[0].kind else {
         panic!("no router")
     };
-    OutboxLayout::new(Arc::new(relation), 1, router)
+    OutboxLayout::new(Arc::new(relation), Oid(1), router)
 }
 
 /// The key columns of the table's partitions; `None` if it has none.
@@ -110,7 +110,10 @@ fn window(first: &Relation, partitions: Partitions, sent: &[Sent], spills: bool)
     spool.rewind().unwrap();
     let mut keys = PartitionKeys::default();
     if let Some(names) = partitions {
-        keys.insert(1, names.iter().map(|name| (*name).to_owned()).collect());
+        keys.insert(
+            Oid(1),
+            names.iter().map(|name| (*name).to_owned()).collect(),
+        );
     }
     let merger = Merger::new(shapes(&layouts, &keys, &without_old_row));
     Window::new(spool, merger, WindowEnd::Commit, true)

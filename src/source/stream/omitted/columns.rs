@@ -6,6 +6,7 @@
 use serde::Deserialize;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::{Session, literal};
 use crate::source::catalog::Catalog;
@@ -15,7 +16,7 @@ use crate::source::row::Relation;
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct CatalogColumn {
     pub(super) name: String,
-    type_oid: u32,
+    type_oid: Oid,
     type_modifier: i32,
     is_dropped: bool,
     /// The transaction that last altered it. `None` if that has created the table, or precedes all of the slot's
@@ -31,7 +32,7 @@ impl CatalogColumn {
     /// The columns of the table `oid` in their order, also the dropped ones.
     pub(super) async fn read(
         session: &Session,
-        oid: u32,
+        oid: Oid,
         slot: &str,
     ) -> Result<Vec<Self>, Failure> {
         let slot = literal(slot);
@@ -141,11 +142,11 @@ mod tests {
         let streamed = ["id", "body", "secret"].map(|name| Column {
             name: name.to_owned(),
             key: false,
-            type_oid: 0,
+            type_oid: Oid(0),
             type_modifier: 0,
         });
         let relation = Relation {
-            oid: 1,
+            oid: Oid(1),
             name: TableName::new("public", "docs"),
             replica_identity: b'd',
             columns: streamed.to_vec(),

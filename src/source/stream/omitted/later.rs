@@ -14,6 +14,7 @@ use super::replacing::Replacing;
 use super::{StreamedTable, sent_cell};
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame};
 use crate::postgres::row::{Cell, Span, Tuple};
@@ -54,7 +55,7 @@ pub(super) struct ChangePosition {
 
 /// An update or insert that lacks values.
 pub(super) struct Question {
-    pub(super) oid: u32,
+    pub(super) oid: Oid,
     pub(super) position: ChangePosition,
     /// See [`key_bytes`].
     pub(super) key: Vec<u8>,
@@ -79,7 +80,7 @@ pub(super) struct LaterChanges {
     /// The LSNs of the searched commits.
     commits: FastMap<Xid, u64>,
     /// By OID.
-    tables: FastMap<u32, TableChanges>,
+    tables: FastMap<Oid, TableChanges>,
     spans: Vec<Span>,
 }
 
@@ -172,7 +173,7 @@ impl TableChanges {
 
 impl LaterChanges {
     /// Takes a message of the connection, which may belong to a transaction in progress.
-    fn add_received(&mut self, tables: &FastMap<u32, StreamedTable>, lsn: u64, bytes: &[u8]) {
+    fn add_received(&mut self, tables: &FastMap<Oid, StreamedTable>, lsn: u64, bytes: &[u8]) {
         match streamed::parse(bytes, self.is_in_block) {
             Ok(None) => self.add(tables, lsn, bytes),
             Ok(Some(StreamMessage::Start { .. })) => self.is_in_block = true,
@@ -193,7 +194,7 @@ impl LaterChanges {
     }
 
     /// Takes a message of protocol version 1. An invalid one is reported in its turn.
-    fn add(&mut self, tables: &FastMap<u32, StreamedTable>, lsn: u64, bytes: &[u8]) {
+    fn add(&mut self, tables: &FastMap<Oid, StreamedTable>, lsn: u64, bytes: &[u8]) {
         if pgoutput::table_of(bytes).is_some_and(|oid| !tables.contains_key(&oid)) {
             return;
         }

@@ -34,6 +34,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::row::{Cell, OwnedTuple, Span, Tuple};
@@ -46,15 +47,15 @@ const MAX_UPDATES: usize = 512;
 const MAX_MESSAGES: usize = 4_096;
 
 /// The OIDs of `text`, `char` and `varchar`, whose masks do not depend on the value.
-const MASKED_TYPES: [u32; 3] = [25, 1042, 1043];
+const MASKED_TYPES: [Oid; 3] = [Oid(25), Oid(1042), Oid(1043)];
 
 pub(super) struct OmittedValues {
     database: Database,
     is_enabled: bool,
     /// By OID, the tables with change events.
-    tables: FastMap<u32, StreamedTable>,
+    tables: FastMap<Oid, StreamedTable>,
     /// By OID, the answers to a table's next updates.
-    answers: FastMap<u32, Answers>,
+    answers: FastMap<Oid, Answers>,
     /// `None` while it reads, and before its first use.
     reader: Option<ValueReader>,
     /// A task of its own, because a paused pipeline must not keep a table locked.
@@ -68,12 +69,12 @@ pub(super) struct OmittedValues {
     row: OwnedTuple,
     marks: ValueMarks,
     /// The OIDs of the tables whose unread values have been logged.
-    warned: BTreeSet<u32>,
+    warned: BTreeSet<Oid>,
 }
 
 struct Reading {
     reader: ValueReader,
-    oid: u32,
+    oid: Oid,
     outcome: Result<ReadOutcome, Failure>,
 }
 
@@ -189,7 +190,7 @@ impl OmittedValues {
         }));
     }
 
-    fn take_answer(&mut self, oid: u32, lsn: u64) -> Option<Answer> {
+    fn take_answer(&mut self, oid: Oid, lsn: u64) -> Option<Answer> {
         let answers = self.answers.get_mut(&oid)?;
         let answer = answers.by_lsn.remove(&lsn);
         if answers.by_lsn.is_empty() {
@@ -200,7 +201,7 @@ impl OmittedValues {
 
     /// Notes a change that writes all columns of its row except the `omitted` ones.
     #[inline]
-    fn note_change(&mut self, oid: u32, xid: u32, omitted: &[usize]) {
+    fn note_change(&mut self, oid: Oid, xid: u32, omitted: &[usize]) {
         let Some(table) = self.tables.get_mut(&oid) else {
             return;
         };
@@ -213,7 +214,7 @@ impl OmittedValues {
     }
 
     /// Whether the transaction `xid` has left these columns as they were, in all rows and under the same keys.
-    fn is_untouched(&self, oid: u32, xid: u32, columns: &[usize]) -> bool {
+    fn is_untouched(&self, oid: Oid, xid: u32, columns: &[usize]) -> bool {
         self.tables.get(&oid).is_some_and(|table| {
             table.xid == xid
                 && columns
@@ -282,7 +283,7 @@ impl Source {
     }
 
     /// Takes the description of a table that is not selected, but may have been.
-    pub(super) fn forget_for_omitted(&mut self, oid: u32) {
+    pub(super) fn forget_for_omitted(&mut self, oid: Oid) {
         self.omitted.answers.remove(&oid);
         if self.omitted.tables.remove(&oid).is_some() {
             self.omitted.later = None;
@@ -330,7 +331,7 @@ impl Source {
 
     /// Takes a change that omits nothing.
     #[inline]
-    fn note_whole_row(&mut self, oid: u32) {
+    fn note_whole_row(&mut self, oid: Oid) {
         if !self.omitted.tables.is_empty()
             && let Some(commit) = self.transactions.current()
         {
@@ -342,7 +343,7 @@ impl Source {
     #[inline]
     pub(super) fn complete_change(
         &mut self,
-        oid: u32,
+        oid: Oid,
         lsn: u64,
         is_insert: bool,
         message: &Range<usize>,
@@ -358,7 +359,7 @@ impl Source {
 
     fn complete_from_table(
         &mut self,
-        oid: u32,
+        oid: Oid,
         lsn: u64,
         is_insert: bool,
         message: &Range<usize>,
@@ -457,7 +458,7 @@ impl Source {
     fn incomplete_updates(
         &self,
         connector: &SourceConnector,
-        oid: u32,
+        oid: Oid,
         mut xid: Xid,
     ) -> Result<Vec<IncompleteUpdate>, Failure> {
         let mut updates = Vec::new();

@@ -15,6 +15,7 @@ use super::statement::{Preparation, ValueStatement};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::protocol::parse_data_row;
@@ -148,9 +149,9 @@ pub(super) struct ValueReader {
     connection: Option<Connection>,
     renewed: Instant,
     /// By OID.
-    statements: HashMap<u32, Box<ValueStatement>>,
+    statements: HashMap<Oid, Box<ValueStatement>>,
     /// By OID, the most rows of a table's next query.
-    limits: HashMap<u32, usize>,
+    limits: HashMap<Oid, usize>,
     wal_end: WalEnd,
     /// Since the last answers.
     lock_wait: Option<LockWait>,

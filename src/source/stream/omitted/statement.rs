@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::columns::{CatalogColumn, Continuity, continuities};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::row::{Cell, Tuple};
@@ -50,7 +51,7 @@ struct KeyPart {
 }
 
 /// An SQL expression that changes with the table's columns and keys, and with what is published of it.
-fn version(oid: u32) -> String {
+fn version(oid: Oid) -> String {
     format!(
         "concat(ARRAY(SELECT xmin FROM pg_attribute WHERE attrelid = {oid} ORDER BY attnum), \
          ARRAY(SELECT indexrelid FROM pg_index WHERE indrelid = {oid} AND indisunique ORDER BY 1), \

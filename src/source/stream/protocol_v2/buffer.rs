@@ -13,6 +13,7 @@ use foldhash::fast::RandomState;
 
 use super::{CommitCheck, Fallback};
 use crate::common::record::FastMap;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::source::pgoutput::streamed::{StreamCommit, Streamed};
 
@@ -37,11 +38,11 @@ struct Transaction {
     /// Changes and Relation messages of outbox tables.
     messages: Messages,
     /// The OIDs of the tables that they describe.
-    tables: BTreeSet<u32>,
+    tables: BTreeSet<Oid>,
     /// The transaction ids that wrote them, or the first row of another table.
     writers: HashSet<Xid, RandomState>,
     /// The last Relation message of each other table. Their rows are only counted.
-    other_tables: BTreeMap<u32, Vec<u8>>,
+    other_tables: BTreeMap<Oid, Vec<u8>>,
     other_tables_bytes: usize,
     other_rows: u64,
     /// The LSN of its first change, which a Begin message would carry.
@@ -102,7 +103,7 @@ impl InProgress {
 
     /// Whether the block's transaction buffers this table's rows; `None` if it has not described
     /// the table.
-    pub(crate) fn buffers_table(&self, oid: u32) -> Option<bool> {
+    pub(crate) fn buffers_table(&self, oid: Oid) -> Option<bool> {
         let transaction = self.transactions.get(&self.block?)?;
         if transaction.other_tables.contains_key(&oid) {
             Some(false)
@@ -114,7 +115,7 @@ impl InProgress {
     /// Adds the Relation message of a table whose rows must be buffered.
     pub(crate) fn add_outbox_table(
         &mut self,
-        oid: u32,
+        oid: Oid,
         message: Streamed<'_>,
     ) -> Result<(), Fallback> {
         if self.buffers_table(oid) == Some(false) {
@@ -128,7 +129,7 @@ impl InProgress {
     /// Adds the Relation message of a table whose rows are discarded.
     pub(crate) fn add_other_table(
         &mut self,
-        oid: u32,
+        oid: Oid,
         message: Streamed<'_>,
     ) -> Result<(), Fallback> {
         let transaction = self.current()?;
@@ -148,7 +149,7 @@ impl InProgress {
     pub(crate) fn add_change(
         &mut self,
         lsn: u64,
-        relation: Option<u32>,
+        relation: Option<Oid>,
         message: Streamed<'_>,
     ) -> Result<(), Fallback> {
         let transaction = self.current()?;

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Fallback;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::Session;
 use crate::source::catalog::changes::is_unchanged;
@@ -48,9 +49,9 @@ pub(crate) struct CommitCheck {
     /// The subtransactions that wrote its buffered messages.
     pub(super) subxids: Vec<Xid>,
     /// The OIDs of the tables in its stream that may be outbox tables.
-    pub(super) tables: Vec<u32>,
+    pub(super) tables: Vec<Oid>,
     /// The OIDs of the tables whose rows were discarded.
-    pub(super) other_tables: Vec<u32>,
+    pub(super) other_tables: Vec<Oid>,
 }
 
 impl CommitCheck {

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use super::buffer::MAX_BYTES;
 use super::switch::has_streaming_fixes;
 use super::{Fallback, InProgress};
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::source::pgoutput::streamed::{StreamCommit, StreamMessage, Streamed, parse};
 
@@ -18,7 +19,7 @@ fn commit(xid: u32) -> StreamCommit {
 fn insert(buffer: &mut InProgress, xid: u32, body: &[u8]) -> Result<(), Fallback> {
     buffer.add_change(
         1,
-        Some(9),
+        Some(Oid(9)),
         Streamed {
             xid: Xid::new(xid),
             tag: b'I',

@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::packed::{Reader, Writer};
+use crate::common::table::Oid;
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::column_history::ColumnHistory;
 use crate::source::tables::known::key_history::KeyHistory;
@@ -41,11 +42,11 @@ pub(super) fn pack(known: &KnownTables) -> Option<String> {
         writer.size(history.stamps.files.len());
         for (&part, file) in &history.stamps.files {
             writer.oid(part);
-            writer.number(file.number ^ part);
+            writer.number(file.number ^ part.0);
             writer.number(if file.toast == 0 {
                 0
             } else {
-                file.toast ^ part
+                file.toast ^ part.0
             });
         }
         let runs: Vec<&[u32]> = history.stamps.columns.chunk_by(u32::eq).collect();
@@ -92,17 +93,17 @@ pub(super) fn unpack(text: &str, known: &mut KnownTables) -> Option<()> {
     Some(())
 }
 
-fn pack_key(oid: u32, key: KeyHistory) -> u64 {
-    (u64::from(key.constraint ^ oid) << FLAG_BITS)
+fn pack_key(oid: Oid, key: KeyHistory) -> u64 {
+    (u64::from(key.constraint.0 ^ oid.0) << FLAG_BITS)
         | HAS_KEY
         | (u64::from(key.allows_deferral) * ALLOWS_DEFERRAL)
         | (u64::from(key.was_swapped) * WAS_SWAPPED)
         | (u64::from(key.was_streamed_full) * WAS_STREAMED_FULL)
 }
 
-fn unpack_key(oid: u32, number: u64) -> Option<KeyHistory> {
+fn unpack_key(oid: Oid, number: u64) -> Option<KeyHistory> {
     let key = KeyHistory {
-        constraint: u32::try_from(number >> FLAG_BITS).ok()? ^ oid,
+        constraint: Oid(u32::try_from(number >> FLAG_BITS).ok()? ^ oid.0),
         allows_deferral: number & ALLOWS_DEFERRAL != 0,
         was_swapped: number & WAS_SWAPPED != 0,
         was_streamed_full: number & WAS_STREAMED_FULL != 0,
@@ -110,12 +111,12 @@ fn unpack_key(oid: u32, number: u64) -> Option<KeyHistory> {
     (number & HAS_KEY != 0).then_some(key)
 }
 
-fn read_file(reader: &mut Reader) -> Option<(u32, DataFile)> {
+fn read_file(reader: &mut Reader) -> Option<(Oid, DataFile)> {
     let oid = reader.oid()?;
-    let number = reader.number::<u32>()? ^ oid;
+    let number = reader.number::<u32>()? ^ oid.0;
     let toast = match reader.number::<u32>()? {
         0 => 0,
-        difference => difference ^ oid,
+        difference => difference ^ oid.0,
     };
     Some((oid, DataFile { number, toast }))
 }
@@ -128,7 +129,7 @@ mod tests {
     #[test]
     fn the_history_has_its_released_value() {
         let mut without_history = KnownTables::default();
-        without_history.entry(7).definition = Some(StoredTable::default());
+        without_history.entry(Oid(7)).definition = Some(StoredTable::default());
         assert_eq!(pack(&without_history), None);
 
         let file = DataFile {
@@ -136,14 +137,18 @@ mod tests {
             toast: 10,
         };
         let mut known = without_history.clone();
-        known.entry(7).definition.get_or_insert_default().history = Some(ColumnHistory {
+        known
+            .entry(Oid(7))
+            .definition
+            .get_or_insert_default()
+            .history = Some(ColumnHistory {
             stamps: TableStamps {
-                files: [(7, file)].into(),
+                files: [(Oid(7), file)].into(),
                 columns: vec![5, 5, 6],
             },
             unreviewed: [3].into(),
             key: Some(KeyHistory {
-                constraint: 6,
+                constraint: Oid(6),
                 allows_deferral: false,
                 was_swapped: true,
                 was_streamed_full: true,

@@ -22,7 +22,7 @@ use super::known::entry::{Membership, Unprobed};
 use super::known::facts::ColumnMark;
 use super::known::tally::UpdateTally;
 use super::known::{KnownTables, ListingScope};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::Xid;
 use crate::offset::SnapshotMembers;
 use packed::{Migrations, decode_causes, encode_causes};
@@ -35,19 +35,19 @@ use tally::EncodedTally;
 struct Encoded {
     lists: u32,
     /// The fingerprint of each membership, with the transaction and the owner of the last rename.
-    tables: BTreeMap<u32, (u32, (u32, u32))>,
-    newest_oid: u32,
+    tables: BTreeMap<Oid, (u32, (u32, Oid))>,
+    newest_oid: Oid,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    newest_oid_at_start: Option<u32>,
+    newest_oid_at_start: Option<Oid>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restrictions: Vec<ReleasedRestriction>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    unprobed: BTreeMap<u32, Option<TableName>>,
+    unprobed: BTreeMap<Oid, Option<TableName>>,
     /// The highest column number and the data file. Only 0.5.0 and earlier add entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    columns: BTreeMap<u32, (i16, u32)>,
+    columns: BTreeMap<Oid, (i16, u32)>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    attached: BTreeMap<u32, u64>,
+    attached: BTreeMap<Oid, u64>,
     /// `None` in an offset of 0.5.0 or earlier.
     published: Option<Published>,
     /// `None` in an offset of 0.5.0 or earlier.
@@ -57,11 +57,11 @@ struct Encoded {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     publication_updates: Option<EncodedTally>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    detached: BTreeSet<u32>,
+    detached: BTreeSet<Oid>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    guarded: BTreeMap<u32, GuardedTable>,
+    guarded: BTreeMap<Oid, GuardedTable>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    unconfirmed: BTreeSet<u32>,
+    unconfirmed: BTreeSet<Oid>,
     /// A bit for each cause, by `schema.table`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     moved: BTreeMap<String, u64>,

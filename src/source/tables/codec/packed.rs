@@ -22,6 +22,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::observability::{ComparisonVerdict, LastComparison, MarkCause};
 use crate::source::change_events::publication::Operations;
@@ -43,7 +44,7 @@ pub(super) struct Migrations {
     options: Option<(u8, u32, u8)>,
     /// The type OID and the type modifier of each distinct column type. The packed columns refer to them by
     /// position.
-    types: Vec<(u32, i32)>,
+    types: Vec<(Oid, i32)>,
     packed: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     destinations: Option<String>,
@@ -222,7 +223,7 @@ pub(super) struct Writer {
     types: Vec<ColumnType>,
     type_positions: BTreeMap<ColumnType, usize>,
     positions: BTreeMap<ColumnFact, usize>,
-    last_oid: u32,
+    last_oid: Oid,
     last_lsn: u64,
     last_key: u32,
     last_drops: u32,
@@ -242,8 +243,8 @@ impl Writer {
         self.number(size as u64);
     }
 
-    pub(super) fn oid(&mut self, oid: u32) {
-        self.number(oid ^ self.last_oid);
+    pub(super) fn oid(&mut self, oid: Oid) {
+        self.number(oid.0 ^ self.last_oid.0);
         self.last_oid = oid;
     }
 
@@ -283,9 +284,9 @@ impl Writer {
         }
     }
 
-    fn table(&mut self, oid: u32, table: &StoredTable) {
+    fn table(&mut self, oid: Oid, table: &StoredTable) {
         self.oid(oid);
-        self.number(table.file ^ oid);
+        self.number(table.file ^ oid.0);
         self.number(table.hides_columns);
         self.number(table.key_schemas);
         self.columns(&table.columns);
@@ -300,9 +301,9 @@ impl Writer {
 #[derive(Default)]
 pub(super) struct Reader {
     bytes: std::vec::IntoIter<u8>,
-    types: Vec<(u32, i32)>,
+    types: Vec<(Oid, i32)>,
     columns: Vec<ColumnFact>,
-    last_oid: u32,
+    last_oid: Oid,
     last_lsn: u64,
     last_key: u32,
     last_drops: u32,
@@ -336,9 +337,9 @@ impl Reader {
         (0..length).map(|_| entry(self)).collect()
     }
 
-    pub(super) fn oid(&mut self) -> Option<u32> {
+    pub(super) fn oid(&mut self) -> Option<Oid> {
         let difference: u32 = self.number()?;
-        self.last_oid ^= difference;
+        self.last_oid.0 ^= difference;
         Some(self.last_oid)
     }
 
@@ -366,7 +367,7 @@ impl Reader {
         })
     }
 
-    fn stored_destination(&mut self) -> Option<(u32, StoredDestination)> {
+    fn stored_destination(&mut self) -> Option<(Oid, StoredDestination)> {
         let oid = self.oid()?;
         let stored = StoredDestination {
             name: self.number()?,
@@ -390,10 +391,10 @@ impl Reader {
         Some(column)
     }
 
-    fn table(&mut self) -> Option<(u32, StoredTable)> {
+    fn table(&mut self) -> Option<(Oid, StoredTable)> {
         let oid = self.oid()?;
         let table = StoredTable {
-            file: self.number::<u32>()? ^ oid,
+            file: self.number::<u32>()? ^ oid.0,
             hides_columns: self.number::<u8>()? != 0,
             key_schemas: self.number()?,
             columns: self.list(Self::column)?,
@@ -405,7 +406,7 @@ impl Reader {
         Some((oid, table))
     }
 
-    fn mark(&mut self) -> Option<(u32, Mark)> {
+    fn mark(&mut self) -> Option<(Oid, Mark)> {
         let oid = self.oid()?;
         let bits: u64 = self.number()?;
         let lsn = self.lsn()?;
@@ -421,7 +422,7 @@ impl Reader {
         Some((oid, mark))
     }
 
-    fn type_fact(&mut self) -> Option<(u32, TypeFact)> {
+    fn type_fact(&mut self) -> Option<(Oid, TypeFact)> {
         let oid = self.oid()?;
         let fact = TypeFact {
             count: self.number()?,

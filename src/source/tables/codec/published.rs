@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::source::tables::known::published::{Parent, PublishedTable, PublishedTables};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -18,17 +18,17 @@ pub(in crate::source::tables) struct Published {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     forgotten: Vec<EncodedParent>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    unnamed: BTreeMap<u32, EncodedParent>,
+    unnamed: BTreeMap<Oid, EncodedParent>,
 }
 
 /// Successive tables of one parent and schema: `[parent, schema, [[oid, table], …]]`.
-type Run = (EncodedParent, String, Vec<(u32, String)>);
+type Run = (EncodedParent, String, Vec<(Oid, String)>);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum EncodedParent {
     None,
-    Root(u32, String),
+    Root(Oid, String),
     Unknown,
 }
 

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(in crate::source::tables) struct ReleasedNames {
     pub(in crate::source::tables) restrictions: Vec<ReleasedRestriction>,
     /// By OID, the columns of each table that hid one, as of the offset's position.
-    pub(in crate::source::tables) guarded: BTreeMap<u32, GuardedTable>,
+    pub(in crate::source::tables) guarded: BTreeMap<Oid, GuardedTable>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -23,14 +23,14 @@ pub(in crate::source::tables) enum ReleasedRestriction {
     },
     Exclusions {
         /// The OID and the name of each table, and whether it was a partition.
-        excluded: Vec<(u32, TableName, bool)>,
-        selected: BTreeSet<u32>,
+        excluded: Vec<(Oid, TableName, bool)>,
+        selected: BTreeSet<Oid>,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::source::tables) struct RestrictedTable {
-    pub(in crate::source::tables) oid: u32,
+    pub(in crate::source::tables) oid: Oid,
     pub(in crate::source::tables) name: String,
     /// The name under which its rows were published, and then those of its roots.
     pub(in crate::source::tables) rule_names: Vec<String>,
@@ -54,7 +54,7 @@ pub(in crate::source::tables) struct RestrictedTable {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::source::tables) struct NamedColumns {
     /// The OID of the table to which the numbers refer.
-    pub(in crate::source::tables) of: u32,
+    pub(in crate::source::tables) of: Oid,
     pub(in crate::source::tables) columns: Vec<(i16, String)>,
 }
 
@@ -62,7 +62,7 @@ pub(in crate::source::tables) struct NamedColumns {
 pub(in crate::source::tables) struct GuardedTable {
     pub(in crate::source::tables) table: TableName,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    root: Option<u32>,
+    root: Option<Oid>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::source::tables) root_names: Vec<String>,
     pub(in crate::source::tables) columns: Vec<(Option<i16>, String)>,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::source::catalog::{PublicationRows, UpdateCount};
 use crate::source::tables::known::tally::UpdateTally;
@@ -13,7 +14,7 @@ pub(super) struct EncodedTally {
     since_us: i64,
     updates: u64,
     settings: i32,
-    xids: BTreeMap<u32, Xid>,
+    xids: BTreeMap<Oid, Xid>,
     pending: bool,
 }
 

@@ -7,13 +7,13 @@ use crate::source::tables::known::destination::{FormerTopic, StoredDestination};
 use crate::source::tables::known::facts::{ColumnFact, ColumnType, Layout, StoredTable, TypeFact};
 use crate::source::tables::listing::Destination;
 
-const OID: u32 = 7;
+const OID: Oid = Oid(7);
 
 fn column(name: u16) -> ColumnFact {
     ColumnFact {
         name,
         column_type: ColumnType {
-            oid: u32::from(name % 20) + 1,
+            oid: Oid(u32::from(name % 20) + 1),
             modifier: -1,
         },
     }
@@ -29,12 +29,12 @@ fn unpack(text: &str) -> Option<KnownTables> {
 fn the_encoding_has_its_released_value() {
     let mut state = KnownTables::default();
     let table = StoredTable {
-        file: OID,
+        file: OID.0,
         hides_columns: true,
         columns: vec![column(22)],
         key: vec![column(22)],
         key_schemas: 9,
-        partitions: vec![8],
+        partitions: vec![Oid(8)],
         destination: None,
         history: None,
     };
@@ -42,7 +42,7 @@ fn the_encoding_has_its_released_value() {
     state.raise(OID, MarkCause::KeyChanged, 50);
     state.doubts.end(OID);
     state.add_mark(OID).has_snapshot_begun = true;
-    state.types.insert(6, TypeFact { count: 2, hash: 3 });
+    state.types.insert(Oid(6), TypeFact { count: 2, hash: 3 });
     state.layouts.push(Layout {
         oid: OID,
         name: 4,
@@ -63,9 +63,9 @@ fn the_encoding_has_its_released_value() {
 fn a_thousand_marked_tables_without_a_common_column_stay_small() {
     let mut state = KnownTables::default();
     for number in 0..1_000_u16 {
-        let oid = 5_000_000 + u32::from(number) * 10;
+        let oid = Oid(5_000_000 + u32::from(number) * 10);
         let table = StoredTable {
-            file: oid + 100_000,
+            file: oid.0 + 100_000,
             columns: (0..15).map(|at| column(number * 15 + at)).collect(),
             key: vec![column(number * 15)],
             key_schemas: u16::MAX,
@@ -73,7 +73,7 @@ fn a_thousand_marked_tables_without_a_common_column_stay_small() {
         };
         state.entry(oid).definition = Some(table);
         for cause in MarkCause::ALL {
-            state.raise(oid, cause, u64::from(oid) << 10);
+            state.raise(oid, cause, u64::from(oid.0) << 10);
         }
         state.doubts.end(oid);
     }
@@ -130,7 +130,7 @@ fn every_member_has_its_released_value() {
     let known = KnownTables::decode(&text).unwrap();
     assert_eq!(known.encode().as_deref(), Some(&*text));
     let entry = &known.entries[&OID];
-    assert_eq!(entry.membership.unwrap().renamed, (Xid::new(3), 10));
+    assert_eq!(entry.membership.unwrap().renamed, (Xid::new(3), Oid(10)));
     assert_eq!(known.released.tables().count(), 3);
     assert_eq!(known.marked()[&OID].causes, [MarkCause::KeyChanged]);
 }

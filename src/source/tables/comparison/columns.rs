@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::table::Oid;
 use crate::config::{Converter, SourceConnector};
 use crate::observability::MarkCause;
 use crate::source::tables::known::facts::{
@@ -106,7 +107,7 @@ impl<'d> ListedTable<'d> {
     pub(super) fn changes_since(
         &self,
         before: &StoredTable,
-        altered_types: &BTreeMap<u32, MarkCause>,
+        altered_types: &BTreeMap<Oid, MarkCause>,
     ) -> Vec<Finding> {
         let altered_type = |column: &ColumnState| {
             column

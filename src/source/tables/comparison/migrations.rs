@@ -6,7 +6,7 @@ use super::columns::{Finding, ListedTable};
 use super::obstacles::snapshot_exclusion;
 use super::operations::follow_options;
 use super::unsent::Interval;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::known::KnownTables;
@@ -22,7 +22,7 @@ use crate::source::tables::restrictions::LeftOutColumns;
 #[derive(Default)]
 pub(crate) struct Findings {
     /// The OIDs of the changed tables.
-    pub(crate) migrated: BTreeSet<u32>,
+    pub(crate) migrated: BTreeSet<Oid>,
     /// The reasons to log, by the name that selects each table, so that a table's partitions share one warning.
     pub(crate) warnings: BTreeMap<String, BTreeSet<Finding>>,
     /// The `schema.table` of the selected partitions that a detach has just removed from the publication.
@@ -118,7 +118,7 @@ struct Baseline<'k> {
     may_lack_operations: bool,
     holders: BTreeMap<TableName, NameHolder>,
     /// By OID, the types whose existing values have another text now, each with the cause to report.
-    altered_types: BTreeMap<u32, MarkCause>,
+    altered_types: BTreeMap<Oid, MarkCause>,
     /// The layouts that were streamed before the listing began, by the [`name_hash`] of their tables.
     layouts: HashMap<u32, Vec<Layout>>,
 }
@@ -225,7 +225,7 @@ impl<'k> Baseline<'k> {
         table.definition.stamps.files.iter().any(|(oid, file)| {
             match history.and_then(|history| history.stamps.files.get(oid)) {
                 Some(before) => file.number != before.number,
-                None => *oid > scope.newest_oid && file.number != *oid,
+                None => *oid > scope.newest_oid && file.number != oid.0,
             }
         }) || (history.is_none()
             && earlier.is_some_and(|stored| stored.file != table.definition.file))
@@ -312,7 +312,7 @@ impl KnownTables {
     fn judge_layouts(
         &mut self,
         layouts: &[Layout],
-        oid: u32,
+        oid: Oid,
         listed: &ListedTable<'_>,
     ) -> Vec<Finding> {
         let mut new = Vec::new();
@@ -355,8 +355,8 @@ fn update_roots(
     let listed = BTreeSet::from_iter(listed.filter(|oid| now.definition(*oid).is_some()));
     for root in &captured.partitioned {
         let stored = now.entry(root.oid).definition.get_or_insert_default();
-        let is_detached = |oid: &u32| !root.leaves.contains_key(oid);
-        let (still_published, gone): (Vec<u32>, Vec<u32>) = stored
+        let is_detached = |oid: &Oid| !root.leaves.contains_key(oid);
+        let (still_published, gone): (Vec<Oid>, Vec<Oid>) = stored
             .partitions
             .iter()
             .copied()

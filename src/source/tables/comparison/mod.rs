@@ -25,6 +25,7 @@ use super::known::{KnownTables, ListingScope};
 use super::listing::{CapturedTable, CapturedTables};
 use super::restrictions::{LastListing, LeftOutColumns, LostRestriction, Verdict};
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::observability::MarkKind;
 use crate::offset::HiddenNames;
@@ -53,7 +54,7 @@ pub(crate) struct StreamGaps<'c> {
     /// A warning for each newly attached partition whose changes Postgres 14 may not send.
     pub(crate) unsent_partitions: BTreeSet<String>,
     /// The OIDs of the tables whose losses a request has accepted.
-    pub(crate) accepted: HashSet<u32>,
+    pub(crate) accepted: HashSet<Oid>,
 }
 
 /// Compares a listing that is newer than everything in `before`, for a stream that has not started yet.
@@ -76,7 +77,7 @@ pub(crate) fn compare_while_streaming<'c>(
     before: &KnownTables,
     names: HiddenNames,
     captured: &'c CapturedTables,
-    requested: &HashSet<u32>,
+    requested: &HashSet<Oid>,
     start: Lsn,
 ) -> (Comparison, StreamGaps<'c>) {
     let before = &*unsent::follow_detached(connector, before, captured);
@@ -85,7 +86,7 @@ pub(crate) fn compare_while_streaming<'c>(
     let accepted = verdict.losses.extract_if(.., |it| {
         requested.contains(&it.sender) && !it.awaits_decision()
     });
-    let accepted: HashSet<u32> = accepted.map(|it| it.sender).collect();
+    let accepted: HashSet<Oid> = accepted.map(|it| it.sender).collect();
     let mut comparison = compare(connector, before, captured, verdict, Undecided::Wait);
     let mut gaps = StreamGaps {
         has_other_tables: true,
@@ -128,11 +129,11 @@ pub(crate) fn compare_while_streaming<'c>(
 
 /// The OIDs of the tables whose outdated topics need more than an ordinary repair.
 pub(crate) struct OutdatedTopics {
-    pub(crate) with_old_keys: BTreeSet<u32>,
+    pub(crate) with_old_keys: BTreeSet<Oid>,
     /// They may have missed inserts or updates.
-    pub(crate) lacking_rows: BTreeSet<u32>,
+    pub(crate) lacking_rows: BTreeSet<Oid>,
     /// See [`KnownTables::is_outdated_log`].
-    pub(crate) event_logs: BTreeSet<u32>,
+    pub(crate) event_logs: BTreeSet<Oid>,
 }
 
 /// Includes the changes in `captured` that the running connector has not noticed yet.
@@ -243,7 +244,7 @@ fn keep_memberships(known: &mut KnownTables, before: &KnownTables, table: &Captu
 }
 
 /// Returns the first of each table's `losses`, by OID.
-fn first_losses(losses: &[LostRestriction]) -> HashMap<u32, &LostRestriction> {
+fn first_losses(losses: &[LostRestriction]) -> HashMap<Oid, &LostRestriction> {
     losses.iter().rev().map(|it| (it.sender, it)).collect()
 }
 

@@ -4,6 +4,7 @@
 //! last record is the row's present state. Any other topic is a log of events, whose consumers would process every
 //! event again, in the order of the table's key. Filling a new topic repeats nothing.
 
+use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::{MigrationStrategy, SnapshotMode, SourceConnector};
 use crate::observability::{MarkCause, MarkKind};
@@ -154,7 +155,7 @@ impl KnownTables {
     pub(crate) fn exceeds_max_rows(
         &self,
         connector: &SourceConnector,
-        oid: u32,
+        oid: Oid,
         rows: u64,
     ) -> bool {
         let options = connector.change_events.as_ref();

@@ -16,7 +16,7 @@ const ALL_ROWS: MissingRows = MissingRows::Snapshot(UnsentRows::All);
 
 fn origin(oid: u32) -> Origin {
     Origin {
-        oid,
+        oid: Oid(oid),
         entry: 0,
         renamed: Renamed::default(),
         is_as_created: true,
@@ -30,7 +30,7 @@ fn origin(oid: u32) -> Origin {
 fn table(oid: u32) -> CapturedTable {
     let definition = TableDefinition {
         relation: Relation {
-            oid,
+            oid: Oid(oid),
             name: TableName::new("s", "t"),
             replica_identity: b'd',
             columns: Vec::new(),
@@ -66,7 +66,7 @@ fn table(oid: u32) -> CapturedTable {
 fn listing(tables: Vec<CapturedTable>) -> CapturedTables {
     CapturedTables {
         tables,
-        newest_oid: 10,
+        newest_oid: Oid(10),
         ..CapturedTables::default()
     }
 }
@@ -134,7 +134,7 @@ fn a_partition_that_is_sent_through_its_root_is_read_unless_it_was_attached_empt
     let missing = apply(&mut known_after(vec![table(7)]), &listing(vec![root]), 1);
     assert_eq!(
         missing,
-        Some(MissingRows::Snapshot(UnsentRows::Partitions(vec![12])))
+        Some(MissingRows::Snapshot(UnsentRows::Partitions(vec![Oid(12)])))
     );
 }
 
@@ -145,13 +145,13 @@ fn a_table_that_has_left_the_stream_for_a_while_is_marked_and_read() {
         let mut now = table(7);
         change(&mut now.origin);
         let missing = apply(&mut known, &listing(vec![now]), 1);
-        (missing, Vec::from_iter(known.causes(7)))
+        (missing, Vec::from_iter(known.causes(Oid(7))))
     };
     let returned = (Some(ALL_ROWS), vec![MarkCause::Returned]);
     assert_eq!(outcome(|it| it.entry = 1), returned);
-    assert_eq!(outcome(|it| it.renamed = (Xid::new(9), 0)), returned);
+    assert_eq!(outcome(|it| it.renamed = (Xid::new(9), Oid(0))), returned);
     assert_eq!(
-        outcome(|it| it.renamed = (Xid::new(9), 1)),
+        outcome(|it| it.renamed = (Xid::new(9), Oid(1))),
         (None, Vec::new())
     );
 }
@@ -160,7 +160,7 @@ fn a_table_that_has_left_the_stream_for_a_while_is_marked_and_read() {
 fn each_cause_survives_a_move_and_waits_for_the_table_of_its_name() {
     for cause in MarkCause::ALL {
         let mut known = known_after(vec![table(7)]);
-        known.raise(7, cause, 50);
+        known.raise(Oid(7), cause, 50);
         let text = format!(
             "{}{}",
             SnapshotMembers::OF_OTHER_DATABASE,
@@ -171,22 +171,24 @@ fn each_cause_survives_a_move_and_waits_for_the_table_of_its_name() {
 
         apply(&mut known, &listing(Vec::new()), 1);
         apply(&mut known, &listing(vec![table(11)]), 1);
-        assert_eq!(known.causes(11).collect::<Vec<_>>(), [cause]);
-        assert!(known.moved.is_empty() && !known.is_marked(7) && !known.needs_snapshot(11));
+        assert_eq!(known.causes(Oid(11)).collect::<Vec<_>>(), [cause]);
+        assert!(
+            known.moved.is_empty() && !known.is_marked(Oid(7)) && !known.needs_snapshot(Oid(11))
+        );
     }
 }
 
 #[test]
 fn an_entry_ends_when_another_table_takes_its_name() {
     let mut known = known_after(vec![table(7)]);
-    known.raise(7, MarkCause::KeyChanged, 0);
+    known.raise(Oid(7), MarkCause::KeyChanged, 0);
     apply(&mut known, &listing(Vec::new()), 1);
-    assert!(known.membership(7).is_none() && known.is_marked(7));
+    assert!(known.membership(Oid(7)).is_none() && known.is_marked(Oid(7)));
 
     apply(&mut known, &listing(vec![table(11)]), 1);
-    assert_eq!(Vec::from_iter(known.entries.keys()), [&11]);
+    assert_eq!(Vec::from_iter(known.entries.keys()), [&Oid(11)]);
     assert_eq!(
-        Vec::from_iter(known.causes(11)),
+        Vec::from_iter(known.causes(Oid(11))),
         [MarkCause::Recreated, MarkCause::KeyChanged]
     );
 }
@@ -196,17 +198,17 @@ fn a_partition_that_postgres_14_may_omit_is_read_again_by_the_first_later_stream
     let mut known = known_after(vec![table(7)]);
     let mut captured = listing(vec![table(7)]);
     captured.tables[0].partitions.push(origin(8));
-    captured.attached.labels.insert(8, "s.part".to_owned());
+    captured.attached.labels.insert(Oid(8), "s.part".to_owned());
     captured.attached.before = 50;
     for (start, is_read, warnings) in [(1, true, 1), (49, false, 1), (50, true, 0), (50, false, 0)]
     {
-        let expected = is_read.then(|| MissingRows::Snapshot(UnsentRows::Partitions(vec![8])));
+        let expected = is_read.then(|| MissingRows::Snapshot(UnsentRows::Partitions(vec![Oid(8)])));
         assert_eq!(apply(&mut known, &captured, start), expected, "{start}");
         assert_eq!(
             unsent::partition_warnings(&known, &captured).len(),
             warnings
         );
-        assert!(!known.is_marked(7));
+        assert!(!known.is_marked(Oid(7)));
     }
 }
 
@@ -232,7 +234,7 @@ fn a_pruned_table_is_marked_only_for_a_partition_that_has_returned() {
             HiddenNames::default(),
             &listing(vec![root]),
         );
-        Vec::from_iter(comparison.known.causes(7))
+        Vec::from_iter(comparison.known.causes(Oid(7)))
     };
     let mut known = known_after(vec![with_partition(0)]);
     assert_eq!(
@@ -245,8 +247,8 @@ fn a_pruned_table_is_marked_only_for_a_partition_that_has_returned() {
         [MarkCause::Returned]
     );
 
-    known.raise(7, MarkCause::PartitionRemoved, 0);
-    known.raise(7, MarkCause::Truncated, 0);
+    known.raise(Oid(7), MarkCause::PartitionRemoved, 0);
+    known.raise(Oid(7), MarkCause::Truncated, 0);
     assert_eq!(causes("s.t", &known, table(7)), [MarkCause::Truncated]);
 }
 
@@ -261,21 +263,23 @@ fn a_detached_partition_is_read_only_if_it_may_have_left_the_stream() {
         let mut attached = listing(vec![table(7)]);
         attached.tables[0].origin.entry = 1;
         attached.partitioned.push(PartitionedTable {
-            oid: 6,
+            oid: Oid(6),
             label: "s.root".to_owned(),
-            leaves: [(7, table(7).name)].into(),
+            leaves: [(Oid(7), table(7).name)].into(),
             key: None,
         });
         let mut known = KnownTables::default();
         apply(&mut known, &attached, 1);
 
         let mut detached = listing(vec![table(7)]);
-        detached.published_since.extend(since.map(|it| (7, it)));
+        detached
+            .published_since
+            .extend(since.map(|it| (Oid(7), Oid(it))));
         assert_eq!(
             apply(&mut known, &detached, 1),
             has_left.then_some(ALL_ROWS)
         );
-        assert_eq!(known.is_marked(7), has_left);
+        assert_eq!(known.is_marked(Oid(7)), has_left);
     }
 }
 
@@ -301,23 +305,23 @@ fn a_new_file_or_mark_awaits_one_comparison_and_a_dismissal_is_remembered() {
         let mut table = table(7);
         let definition = Arc::get_mut(&mut table.definition).unwrap();
         definition.last_number = 1;
-        definition.stamps.files = [(7, DataFile { number, toast: 0 })].into();
+        definition.stamps.files = [(Oid(7), DataFile { number, toast: 0 })].into();
         listing(vec![table])
     };
     let mut known = KnownTables::default();
     for (number, is_doubted) in [(8, false), (8, false), (9, true), (9, false)] {
         apply(&mut known, &with_file(number), 1);
-        assert_eq!(known.awaits_comparison(7), is_doubted, "{number}");
-        assert!(!known.is_marked(7));
-        known.doubts.end(7);
+        assert_eq!(known.awaits_comparison(Oid(7)), is_doubted, "{number}");
+        assert!(!known.is_marked(Oid(7)));
+        known.doubts.end(Oid(7));
     }
 
-    known.raise(7, MarkCause::Truncated, 0);
-    assert!(known.awaits_comparison(7));
+    known.raise(Oid(7), MarkCause::Truncated, 0);
+    assert!(known.awaits_comparison(Oid(7)));
     known.dismiss(|_| true);
     apply(&mut known, &with_file(9), 1);
-    assert!(!known.awaits_comparison(7));
-    assert!(known.doubts.kept_rows.contains(&7) && known.doubts.kept_values.is_empty());
+    assert!(!known.awaits_comparison(Oid(7)));
+    assert!(known.doubts.kept_rows.contains(&Oid(7)) && known.doubts.kept_values.is_empty());
 }
 
 /// A command and a connector of neighbouring releases must agree on them.
@@ -325,14 +329,14 @@ fn a_new_file_or_mark_awaits_one_comparison_and_a_dismissal_is_remembered() {
 fn the_versions_of_tables_have_their_released_values() {
     let mut captured = listing(vec![table(7)]);
     captured.partitioned.push(PartitionedTable {
-        oid: 6,
+        oid: Oid(6),
         label: "s.root".to_owned(),
-        leaves: BTreeMap::from([(7, TableName::new("s", "t"))]),
+        leaves: BTreeMap::from([(Oid(7), TableName::new("s", "t"))]),
         key: None,
     });
     // FNV-1a of `{"7":["s","t"]}` and of `[["s","t"],[7,0,[0,0]]]`.
     assert_eq!(
         captured.checksums(),
-        BTreeMap::from([(6, 0x2439_a22b), (7, 0x08bf_653d)])
+        BTreeMap::from([(Oid(6), 0x2439_a22b), (Oid(7), 0x08bf_653d)])
     );
 }

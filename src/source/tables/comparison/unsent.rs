@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::obstacles::snapshot_exclusion;
 use crate::common::diagnostic::Diagnostic;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::source::tables::known::KnownTables;
 use crate::source::tables::known::entry::{Membership, fingerprint};
@@ -36,7 +37,7 @@ pub(crate) enum MissingRows {
 pub(crate) enum UnsentRows {
     All,
     /// The rows of the partitions with these OIDs.
-    Partitions(Vec<u32>),
+    Partitions(Vec<Oid>),
 }
 
 /// The known tables at two successive listings.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::facts::short_hash;
 use super::{KnownTables, MAX_LAYOUTS};
 use crate::common::lsn::Lsn;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::source::tables::listing::{CapturedTable, CapturedTables};
 
@@ -23,7 +23,7 @@ pub(crate) struct AllTypes {
     pub(crate) since: Option<u64>,
     /// The OIDs of the tables that were published earlier, and have not been captured at any start since.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) unexamined: BTreeSet<u32>,
+    pub(crate) unexamined: BTreeSet<Oid>,
 }
 
 impl AllTypes {
@@ -42,7 +42,7 @@ pub(crate) struct PartlyPublished<'k> {
     known: &'k KnownTables,
     /// The offset names no tables, as Debezium's does, so every table of the publication counts.
     has_every_table: bool,
-    oids: BTreeSet<u32>,
+    oids: BTreeSet<Oid>,
     /// A table that takes one of these names writes to the same topic.
     names: HashSet<&'k TableName>,
 }
@@ -124,7 +124,7 @@ mod tests {
         let mut known = KnownTables::new(ListingScope::default());
         known.all_types = Some(AllTypes {
             since: Some(50),
-            unexamined: BTreeSet::from([7]),
+            unexamined: BTreeSet::from([Oid(7)]),
         });
         let text = known.encode().unwrap();
         assert!(text.contains(r#""all_types":{"since":50,"unexamined":[7]}"#));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::KnownTables;
 use super::facts::StoredTable;
 use super::key_history::KeyHistory;
+use crate::common::table::Oid;
 use crate::observability::MarkKind;
 use crate::source::tables::listing::{CapturedTable, ColumnState, TableStamps};
 
@@ -51,7 +52,7 @@ impl KnownTables {
     }
 
     /// See [`ColumnHistory::unreviewed`].
-    pub(crate) fn unreviewed_columns(&self, oid: u32) -> impl Iterator<Item = u16> {
+    pub(crate) fn unreviewed_columns(&self, oid: Oid) -> impl Iterator<Item = u16> {
         self.definition(oid)
             .and_then(|stored| stored.history.as_ref())
             .into_iter()
@@ -59,7 +60,7 @@ impl KnownTables {
     }
 
     /// Call this after a snapshot of the whole table, which has published all values of those columns.
-    pub(super) fn forget_unreviewed_columns(&mut self, oid: u32) {
+    pub(super) fn forget_unreviewed_columns(&mut self, oid: Oid) {
         if let Some(stored) = &mut self.entry(oid).definition
             && let Some(history) = &mut stored.history
         {

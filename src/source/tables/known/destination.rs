@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use super::KnownTables;
 use super::facts::short_hash;
+use crate::common::table::Oid;
 use crate::observability::{MarkCause, MarkKind};
 use crate::source::tables::listing::{CapturedTable, Destination};
 
@@ -116,12 +117,12 @@ impl StoredDestination {
 }
 
 impl KnownTables {
-    pub(crate) fn destination(&self, oid: u32) -> Option<&StoredDestination> {
+    pub(crate) fn destination(&self, oid: Oid) -> Option<&StoredDestination> {
         self.definition(oid)?.destination.as_ref()
     }
 
     /// By OID, the hash of each table's topic.
-    pub(crate) fn topic_hashes(&self) -> HashMap<u32, u32> {
+    pub(crate) fn topic_hashes(&self) -> HashMap<Oid, u32> {
         self.entries
             .keys()
             .filter_map(|oid| Some((*oid, self.destination(*oid)?.current.topic)))

@@ -12,26 +12,27 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::KnownTables;
+use crate::common::table::Oid;
 use crate::observability::MarkKind;
 
 /// The offset stores this under these names. Each set has the OIDs of tables.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Doubts {
-    pub(crate) doubted: BTreeSet<u32>,
+    pub(crate) doubted: BTreeSet<Oid>,
     /// Their marks have a cause that no automatic comparison has examined.
-    pub(crate) newly_marked: BTreeSet<u32>,
+    pub(crate) newly_marked: BTreeSet<Oid>,
     /// Their topics may have keys without a row, because a truncate was streamed or that warning was dismissed.
-    pub(crate) kept_rows: BTreeSet<u32>,
+    pub(crate) kept_rows: BTreeSet<Oid>,
     /// A warning of stale values or missing rows was dismissed, so no automatic repair may publish them.
-    pub(crate) kept_values: BTreeSet<u32>,
+    pub(crate) kept_values: BTreeSet<Oid>,
     /// The wall clock time at which all tables get a doubt because of a takeover.
     pub(crate) takeover_due_ms: Option<i64>,
     /// The process that has stored this has stopped, and Kafka had acknowledged all its records.
     pub(crate) has_stopped: bool,
     /// They have got a doubt or a cause since the last comparison began. `None` before the first one.
     #[serde(skip)]
-    renewed: Option<BTreeSet<u32>>,
+    renewed: Option<BTreeSet<Oid>>,
 }
 
 impl Doubts {
@@ -47,57 +48,57 @@ impl Doubts {
         }
     }
 
-    pub(crate) fn add(&mut self, oid: u32) {
+    pub(crate) fn add(&mut self, oid: Oid) {
         self.doubted.insert(oid);
         self.renew(oid);
     }
 
-    pub(super) fn renew(&mut self, oid: u32) {
+    pub(super) fn renew(&mut self, oid: Oid) {
         if let Some(renewed) = &mut self.renewed {
             renewed.insert(oid);
         }
     }
 
     /// Returns the tables that were renewed since the previous comparison began.
-    pub(crate) fn begin_comparison(&mut self) -> BTreeSet<u32> {
+    pub(crate) fn begin_comparison(&mut self) -> BTreeSet<Oid> {
         self.renewed.replace(BTreeSet::new()).unwrap_or_default()
     }
 
     /// Whether the last comparison may be older than a doubt or a cause of the table `oid`.
-    pub(crate) fn is_renewed(&self, oid: u32) -> bool {
+    pub(crate) fn is_renewed(&self, oid: Oid) -> bool {
         self.renewed
             .as_ref()
             .is_some_and(|renewed| renewed.contains(&oid))
     }
 
-    pub(crate) fn end(&mut self, oid: u32) {
+    pub(crate) fn end(&mut self, oid: Oid) {
         self.doubted.remove(&oid);
         self.newly_marked.remove(&oid);
     }
 }
 
 impl KnownTables {
-    pub(crate) fn awaits_comparison(&self, oid: u32) -> bool {
+    pub(crate) fn awaits_comparison(&self, oid: Oid) -> bool {
         self.doubts.doubted.contains(&oid)
             || (self.doubts.newly_marked.contains(&oid) && self.is_marked(oid))
     }
 
     /// Returns the OIDs of the tables that await a comparison, in ascending order.
-    pub(crate) fn awaiting_comparison(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn awaiting_comparison(&self) -> impl Iterator<Item = Oid> {
         let doubts = &self.doubts;
         let oids = doubts.doubted.union(&doubts.newly_marked).copied();
         oids.filter(|oid| self.awaits_comparison(*oid))
     }
 
     /// Whether a snapshot or a repair of the table `oid` could publish values that its topic lacks.
-    pub(crate) fn may_have_stale_values(&self, oid: u32) -> bool {
+    pub(crate) fn may_have_stale_values(&self, oid: Oid) -> bool {
         self.has_mark(oid, MarkKind::StaleValues)
             || self.awaits_comparison(oid)
             || self.doubts.kept_values.contains(&oid)
     }
 
     /// Remembers what the mark of the table `oid` warns of, which an operator is about to dismiss.
-    pub(super) fn keep_differences(&mut self, oid: u32) {
+    pub(super) fn keep_differences(&mut self, oid: Oid) {
         let has_old_keys = self.has_mark(oid, MarkKind::OldKeys);
         if has_old_keys || self.has_mark(oid, MarkKind::LeftoverRows) {
             self.doubts.kept_rows.insert(oid);

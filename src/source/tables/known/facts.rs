@@ -5,20 +5,21 @@
 use super::column_history::ColumnHistory;
 use super::destination::StoredDestination;
 use crate::common::hash::fnv1a;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::postgres::row::Column;
 use crate::source::catalog::TypeMembers;
 use crate::source::row::{Change, Relation};
 
 /// The type OIDs of `bigint`, `smallint` and `integer`.
-const INTEGERS: [u32; 3] = [20, 21, 23];
-const TEXTS: [u32; 2] = [25, 1043];
-const TEXT_ARRAYS: [u32; 2] = [1009, 1015];
-const NUMERIC: u32 = 1700;
+const INTEGERS: [Oid; 3] = [Oid(20), Oid(21), Oid(23)];
+const TEXTS: [Oid; 2] = [Oid(25), Oid(1043)];
+const TEXT_ARRAYS: [Oid; 2] = [Oid(1009), Oid(1015)];
+const NUMERIC: Oid = Oid(1700);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ColumnType {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) modifier: i32,
 }
 
@@ -42,7 +43,7 @@ impl ColumnType {
         self.keeps_values_of(before) || self.are_both_in(before, &INTEGERS)
     }
 
-    fn are_both_in(self, other: Self, oids: &[u32]) -> bool {
+    fn are_both_in(self, other: Self, oids: &[Oid]) -> bool {
         oids.contains(&self.oid) && oids.contains(&other.oid)
     }
 }
@@ -126,7 +127,7 @@ pub(crate) struct StoredTable {
     pub(crate) key: Vec<ColumnFact>,
     /// A hash of the schemas of the table's record key.
     pub(crate) key_schemas: u16,
-    pub(crate) partitions: Vec<u32>,
+    pub(crate) partitions: Vec<Oid>,
     /// `None` in an offset of 0.8.0 or earlier.
     pub(crate) destination: Option<StoredDestination>,
     /// `None` in an offset of 0.9.0 or earlier.
@@ -136,7 +137,7 @@ pub(crate) struct StoredTable {
 /// The columns that a table had in a streamed change, kept until they can be compared with the catalog.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Layout {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// The [`name_hash`] of the table's schema and name.
     pub(crate) name: u32,
     pub(crate) lsn: u64,
@@ -193,12 +194,12 @@ mod tests {
         let of = |oid, modifier| ColumnType { oid, modifier };
         let numeric = |precision: i32, scale: i32| of(NUMERIC, (precision << 16) + scale + 4);
         for (before, now, is_kept) in [
-            (of(1043, 14), of(1043, 24), true),
-            (of(1043, 14), of(25, -1), true),
-            (of(1043, 24), of(1043, 14), false),
-            (of(25, -1), of(1043, 14), false),
-            (of(1042, 14), of(1042, 24), false),
-            (of(23, -1), of(20, -1), false),
+            (of(Oid(1043), 14), of(Oid(1043), 24), true),
+            (of(Oid(1043), 14), of(Oid(25), -1), true),
+            (of(Oid(1043), 24), of(Oid(1043), 14), false),
+            (of(Oid(25), -1), of(Oid(1043), 14), false),
+            (of(Oid(1042), 14), of(Oid(1042), 24), false),
+            (of(Oid(23), -1), of(Oid(20), -1), false),
             (numeric(8, 2), numeric(10, 2), true),
             (numeric(8, 2), numeric(10, 3), false),
             (numeric(8, 2), of(NUMERIC, -1), false),
@@ -222,7 +223,7 @@ mod tests {
             (false, "false", "false true", false),
         ] {
             let altered = TypeMembers {
-                oid: 1,
+                oid: Oid(1),
                 is_enum,
                 members: members(now),
                 used_by: Vec::new(),
@@ -235,7 +236,7 @@ mod tests {
     #[test]
     fn each_hash_of_a_fact_has_its_released_value() {
         let relation = Relation {
-            oid: 1,
+            oid: Oid(1),
             name: TableName::new("a", "b"),
             replica_identity: b'd',
             columns: Vec::new(),

@@ -4,13 +4,14 @@
 //! Postgres otherwise rejects updates while the key is deferrable.
 
 use super::KnownTables;
+use crate::common::table::Oid;
 use crate::source::row::Relation;
 use crate::source::tables::listing::KeyConstraint;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct KeyHistory {
     /// See [`KeyConstraint::oid`].
-    pub(crate) constraint: u32,
+    pub(crate) constraint: Oid,
     /// See [`KeyConstraint::allows_deferral`].
     pub(crate) allows_deferral: bool,
     /// The constraint was replaced between two listings with the key as the identity. Changes that still wait in the

@@ -103,10 +103,11 @@ impl PartialEq for Layouts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::table::Oid;
 
     fn layout(oid: u32, lsn: u64) -> Layout {
         Layout {
-            oid,
+            oid: Oid(oid),
             name: oid % 7,
             lsn,
             ..Layout::default()
@@ -128,8 +129,8 @@ mod tests {
             if step.is_multiple_of(90) {
                 let named = Vec::from_iter(model.extract_if(.., |it| it.name == 1));
                 assert_eq!(layouts.take_named(1), named);
-                model.retain(|it| it.oid != 4);
-                layouts.retain(|it| it.oid != 4);
+                model.retain(|it| it.oid != Oid(4));
+                layouts.retain(|it| it.oid != Oid(4));
             }
             assert!(layouts.iter().eq(&model), "step {step}");
         }

@@ -18,33 +18,34 @@ use super::facts::Layout;
 use super::layouts::LayoutEffect;
 use super::{KnownTables, MAX_LAYOUTS};
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::observability::{MarkCause, MarkKind, MarkedTable};
 use crate::source::row::Change;
 
 /// By table OID and cause, the LSN of the last change in the stream that has outdated a topic.
-pub(crate) type StreamedCauses = BTreeMap<(u32, MarkCause), Lsn>;
+pub(crate) type StreamedCauses = BTreeMap<(Oid, MarkCause), Lsn>;
 
 impl KnownTables {
-    pub(super) fn mark(&self, oid: u32) -> Option<&Mark> {
+    pub(super) fn mark(&self, oid: Oid) -> Option<&Mark> {
         self.entries.get(&oid)?.mark.as_ref()
     }
 
-    fn mark_mut(&mut self, oid: u32) -> Option<&mut Mark> {
+    fn mark_mut(&mut self, oid: Oid) -> Option<&mut Mark> {
         self.entries.get_mut(&oid)?.mark.as_mut()
     }
 
-    pub(crate) fn is_marked(&self, oid: u32) -> bool {
+    pub(crate) fn is_marked(&self, oid: Oid) -> bool {
         self.mark(oid).is_some()
     }
 
     /// Returns the mark of the table `oid`, which is created if needed.
-    pub(in crate::source::tables) fn add_mark(&mut self, oid: u32) -> &mut Mark {
+    pub(in crate::source::tables) fn add_mark(&mut self, oid: Oid) -> &mut Mark {
         self.mark_count += usize::from(!self.is_marked(oid));
         self.entry(oid).mark.get_or_insert_default()
     }
 
-    pub(in crate::source::tables) fn remove_marks(&mut self, is_removed: impl Fn(u32) -> bool) {
+    pub(in crate::source::tables) fn remove_marks(&mut self, is_removed: impl Fn(Oid) -> bool) {
         for (oid, entry) in &mut self.entries {
             if entry.mark.take_if(|_| is_removed(*oid)).is_some() {
                 self.mark_count -= 1;
@@ -56,7 +57,7 @@ impl KnownTables {
     /// table.
     pub(in crate::source::tables) fn raise(
         &mut self,
-        oid: u32,
+        oid: Oid,
         cause: MarkCause,
         lsn: u64,
     ) -> bool {
@@ -75,13 +76,13 @@ impl KnownTables {
         mark.causes.insert(cause)
     }
 
-    pub(super) fn clear(&mut self, oid: u32, is_cleared: impl Fn(MarkKind) -> bool) {
+    pub(super) fn clear(&mut self, oid: Oid, is_cleared: impl Fn(MarkKind) -> bool) {
         self.clear_causes(oid, |cause| is_cleared(cause.kind()));
     }
 
     pub(in crate::source::tables) fn clear_causes(
         &mut self,
-        oid: u32,
+        oid: Oid,
         is_cleared: impl Fn(MarkCause) -> bool,
     ) {
         if let Some(mark) = self.mark_mut(oid) {
@@ -93,17 +94,17 @@ impl KnownTables {
         }
     }
 
-    pub(in crate::source::tables) fn causes(&self, oid: u32) -> impl Iterator<Item = MarkCause> {
+    pub(in crate::source::tables) fn causes(&self, oid: Oid) -> impl Iterator<Item = MarkCause> {
         let mark = self.mark(oid).into_iter();
         mark.flat_map(|it| it.causes.iter().copied())
     }
 
-    pub(crate) fn has_mark(&self, oid: u32, kind: MarkKind) -> bool {
+    pub(crate) fn has_mark(&self, oid: Oid, kind: MarkKind) -> bool {
         self.causes(oid).any(|cause| cause.kind() == kind)
     }
 
     /// Whether the topic of the table `oid` may have missed inserts or updates.
-    pub(crate) fn may_lack_rows(&self, oid: u32) -> bool {
+    pub(crate) fn may_lack_rows(&self, oid: Oid) -> bool {
         self.causes(oid).any(may_leave_out_rows)
     }
 
@@ -163,14 +164,14 @@ impl KnownTables {
         }
     }
 
-    pub(crate) fn begin_snapshot(&mut self, oid: u32) {
+    pub(crate) fn begin_snapshot(&mut self, oid: Oid) {
         if let Some(mark) = self.mark_mut(oid) {
             mark.has_snapshot_begun = true;
             mark.was_snapshot_queued = true;
         }
     }
 
-    pub(crate) fn complete_snapshot(&mut self, oid: u32) {
+    pub(crate) fn complete_snapshot(&mut self, oid: Oid) {
         self.doubts.kept_values.remove(&oid);
         let Some(mark) = self.mark_mut(oid).filter(|it| it.has_snapshot_begun) else {
             return;
@@ -187,7 +188,7 @@ impl KnownTables {
     /// Marks the table as needing a snapshot, because its old keys are about to get tombstones. A topic with
     /// several Kafka partitions needs a second snapshot: a consumer can read a row of the first one before the
     /// tombstone of that row's old key.
-    pub(crate) fn begin_deletion(&mut self, oid: u32, has_several_partitions: bool) {
+    pub(crate) fn begin_deletion(&mut self, oid: Oid, has_several_partitions: bool) {
         self.raise(oid, MarkCause::OldKeysDeleted, 0);
         if has_several_partitions {
             self.raise(oid, MarkCause::SecondSnapshotDue, 0);
@@ -196,42 +197,42 @@ impl KnownTables {
 
     /// Whether a schema change has left stale values in the topic of the table `oid`, and no snapshot was queued
     /// for that change yet.
-    pub(crate) fn needs_snapshot(&self, oid: u32) -> bool {
+    pub(crate) fn needs_snapshot(&self, oid: Oid) -> bool {
         self.causes(oid).any(is_stale_by_migration)
             && self.mark(oid).is_some_and(|it| !it.was_snapshot_queued)
     }
 
-    pub(crate) fn note_queued_snapshot(&mut self, oid: u32) {
+    pub(crate) fn note_queued_snapshot(&mut self, oid: Oid) {
         if let Some(mark) = self.mark_mut(oid) {
             mark.was_snapshot_queued = true;
         }
     }
 
     /// Keeps the queued snapshot of the table `oid` out of its stored mark, until [`Self::end_deferral`].
-    pub(crate) fn defer_progress(&mut self, oid: u32) {
+    pub(crate) fn defer_progress(&mut self, oid: Oid) {
         if let Some(mark) = self.mark_mut(oid) {
             mark.is_progress_deferred = true;
         }
     }
 
-    pub(crate) fn is_progress_deferred(&self, oid: u32) -> bool {
+    pub(crate) fn is_progress_deferred(&self, oid: Oid) -> bool {
         self.mark(oid).is_some_and(|it| it.is_progress_deferred)
     }
 
     /// Returns whether the table's progress was deferred.
-    pub(crate) fn end_deferral(&mut self, oid: u32) -> bool {
+    pub(crate) fn end_deferral(&mut self, oid: Oid) -> bool {
         self.mark_mut(oid)
             .is_some_and(|it| std::mem::take(&mut it.is_progress_deferred))
     }
 
     /// Marks the topic of the table `oid` as lacking rows that were never streamed. Returns whether that mark is
     /// new.
-    pub(crate) fn mark_unsent_rows(&mut self, oid: u32) -> bool {
+    pub(crate) fn mark_unsent_rows(&mut self, oid: Oid) -> bool {
         self.raise(oid, MarkCause::RowsUnsent, 0)
     }
 
     /// Marks the topic of the table `oid` as lacking its rows, which replaces the stale values that it had.
-    pub(crate) fn mark_recreated_topic(&mut self, oid: u32) {
+    pub(crate) fn mark_recreated_topic(&mut self, oid: Oid) {
         self.mark_unsent_rows(oid);
         self.clear_causes(oid, |cause| {
             cause != MarkCause::RowsUnsent && is_stale_by_migration(cause)
@@ -240,14 +241,14 @@ impl KnownTables {
 
     /// Whether unsent rows are the only reason for a snapshot of the table `oid`. Those that a comparison leaves
     /// start none by themselves, so an automatic snapshot is then one that fills a topic.
-    pub(in crate::source::tables) fn has_only_unsent_rows(&self, oid: u32) -> bool {
+    pub(in crate::source::tables) fn has_only_unsent_rows(&self, oid: Oid) -> bool {
         self.causes(oid)
             .filter(|cause| cause.kind() == MarkKind::StaleValues)
             .eq([MarkCause::RowsUnsent])
     }
 
-    pub(crate) fn dismiss(&mut self, is_dismissed: impl Fn(u32) -> bool) {
-        let marked: Vec<u32> = self
+    pub(crate) fn dismiss(&mut self, is_dismissed: impl Fn(Oid) -> bool) {
+        let marked: Vec<Oid> = self
             .parts(|entry| entry.mark.as_ref())
             .map(|(oid, _)| oid)
             .collect();
@@ -260,7 +261,7 @@ impl KnownTables {
 
     /// Returns, by OID, the published tables whose topics are marked as outdated, regardless of
     /// `migration.strategy`.
-    pub(crate) fn marked(&self) -> BTreeMap<u32, MarkedTable> {
+    pub(crate) fn marked(&self) -> BTreeMap<Oid, MarkedTable> {
         let mut marked = BTreeMap::new();
         if self.mark_count == 0 {
             return marked;
@@ -274,13 +275,13 @@ impl KnownTables {
         marked
     }
 
-    pub(crate) fn lacks_record_key(&self, oid: u32) -> bool {
+    pub(crate) fn lacks_record_key(&self, oid: Oid) -> bool {
         self.definition(oid).is_some_and(|it| it.key.is_empty())
     }
 
     /// Whether a snapshot or a repair could correct the topic of the table `oid`. Records without a key cannot be
     /// replaced, so the schema changes of such a table are only logged.
-    fn has_remedy(&self, oid: u32) -> bool {
+    fn has_remedy(&self, oid: Oid) -> bool {
         self.definition(oid).is_some_and(|table| {
             let is_root = table.columns.is_empty();
             is_root || !table.key.is_empty() || self.has_mark(oid, MarkKind::OldKeys)

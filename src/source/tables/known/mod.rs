@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{ReleasedNames, ReleasedRestriction};
 use super::listing::CapturedTable;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::observability::{LastComparison, MarkCause};
 use crate::offset::{Own, OwnTables, StoredLosses, TableWait};
@@ -55,13 +56,13 @@ pub(crate) struct KnownTables {
     /// What the next comparison knows about a pending tally. It is not stored.
     pub(crate) statistics_wait: StatisticsWait,
     /// The entry of each table, by OID.
-    pub(super) entries: BTreeMap<u32, TableEntry>,
+    pub(super) entries: BTreeMap<Oid, TableEntry>,
     /// The OIDs of the detached partitions that the lists still select, and that are no longer published.
-    pub(super) detached: BTreeSet<u32>,
+    pub(super) detached: BTreeSet<Oid>,
     /// How many entries have a mark. The status asks after each chunk of a snapshot.
     mark_count: usize,
     /// The OIDs of the tables whose restrictions an operator must confirm, because the offset has lost them.
-    pub(super) unconfirmed: BTreeSet<u32>,
+    pub(super) unconfirmed: BTreeSet<Oid>,
     /// By `schema.table`, the causes of the outdated topics from another database, until a listing has their tables.
     pub(crate) moved: BTreeMap<String, BTreeSet<MarkCause>>,
     /// What an earlier release has hidden, until the next listing.
@@ -71,7 +72,7 @@ pub(crate) struct KnownTables {
     /// Whether this state comes from 0.5.0 or earlier, and [`Self::upgrade`] has not added the names yet.
     pub(super) lacks_names: bool,
     /// The enums and composite types in the columns, by OID. An offset of 0.9.0 or earlier has only enums.
-    pub(super) types: BTreeMap<u32, TypeFact>,
+    pub(super) types: BTreeMap<Oid, TypeFact>,
     /// The column layouts from the stream that wait for the next listing, oldest first.
     pub(super) layouts: Layouts,
     pub(crate) last_comparison: Option<LastComparison>,
@@ -85,10 +86,10 @@ pub(super) struct ListingScope {
     pub(super) lists: u32,
     /// The highest table OID when the tables were listed. An unlisted table up to this OID is not new, but was left
     /// out.
-    pub(super) newest_oid: u32,
+    pub(super) newest_oid: Oid,
     /// With `table.wait.enabled`, the OID above which a table counts as newer than the connector. A change of the
     /// include or exclude lists resets it, unless the connector is still waiting for its first table.
-    pub(super) newest_oid_at_start: Option<u32>,
+    pub(super) newest_oid_at_start: Option<Oid>,
 }
 
 impl KnownTables {
@@ -111,7 +112,7 @@ impl KnownTables {
     }
 
     /// Returns the entry of the table `oid`, which is created if needed.
-    pub(super) fn entry(&mut self, oid: u32) -> &mut TableEntry {
+    pub(super) fn entry(&mut self, oid: Oid) -> &mut TableEntry {
         self.entries.entry(oid).or_default()
     }
 
@@ -119,16 +120,16 @@ impl KnownTables {
     pub(super) fn parts<'k, T>(
         &'k self,
         part: impl Fn(&'k TableEntry) -> Option<T>,
-    ) -> impl Iterator<Item = (u32, T)> {
+    ) -> impl Iterator<Item = (Oid, T)> {
         let entries = self.entries.iter();
         entries.filter_map(move |(oid, entry)| Some((*oid, part(entry)?)))
     }
 
-    pub(super) fn membership(&self, oid: u32) -> Option<Membership> {
+    pub(super) fn membership(&self, oid: Oid) -> Option<Membership> {
         self.entries.get(&oid)?.membership
     }
 
-    pub(super) fn definition(&self, oid: u32) -> Option<&StoredTable> {
+    pub(super) fn definition(&self, oid: Oid) -> Option<&StoredTable> {
         self.entries.get(&oid)?.definition.as_ref()
     }
 
@@ -138,20 +139,20 @@ impl KnownTables {
     }
 
     /// Returns the OIDs of the tables and partitions that need no automatic snapshot; `None` before the first listing.
-    pub(crate) fn oids(&self) -> Option<BTreeSet<u32>> {
+    pub(crate) fn oids(&self) -> Option<BTreeSet<Oid>> {
         let oids = self.parts(|it| it.membership).map(|(oid, _)| oid);
         self.is_listed().then(|| oids.collect())
     }
 
     /// Makes the next listing of the catalog queue snapshots of the tables and partitions in `oids`.
-    pub(crate) fn forget(&mut self, oids: &BTreeSet<u32>) {
+    pub(crate) fn forget(&mut self, oids: &BTreeSet<Oid>) {
         for oid in oids {
             if let Some(entry) = self.entries.get_mut(oid) {
                 entry.membership = None;
             }
         }
         if let Some(scope) = &mut self.scope {
-            scope.newest_oid = oids.iter().copied().fold(scope.newest_oid, u32::max);
+            scope.newest_oid = oids.iter().copied().fold(scope.newest_oid, Oid::max);
         }
     }
 
@@ -160,7 +161,7 @@ impl KnownTables {
         self.is_lost
     }
 
-    pub(super) fn unconfirmed(&self) -> BTreeSet<u32> {
+    pub(super) fn unconfirmed(&self) -> BTreeSet<Oid> {
         let released = self.released.tables().filter(|it| it.is_unconfirmed());
         let released = released.map(|it| it.oid);
         self.unconfirmed.iter().copied().chain(released).collect()
@@ -205,7 +206,7 @@ impl KnownTables {
         if !std::mem::take(&mut self.lacks_names) {
             return;
         }
-        let name_of = |oid: &u32| own.get(oid)?.name().cloned();
+        let name_of = |oid: &Oid| own.get(oid)?.name().cloned();
         // Exactly the tables whose names are in change events have a column mark, but the oldest lists have none.
         let has_column_marks = self.entries.values().any(|it| it.column_mark.is_some());
         for (oid, entry) in &mut self.entries {

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::KnownTables;
 use super::all_types::AllTypes;
 use super::published::Parent;
+use crate::common::table::Oid;
 use crate::observability::MarkCause;
 use crate::source::tables::listing::CapturedTables;
 
 impl KnownTables {
     /// Returns what remains of this state in another database.
     pub(crate) fn in_other_database(&self) -> Self {
-        let mut labels: BTreeMap<u32, String> = self
+        let mut labels: BTreeMap<Oid, String> = self
             .published
             .all()
             .map(|table| (table.oid, table.name.to_string()))
@@ -49,7 +50,7 @@ impl KnownTables {
         }
     }
 
-    fn raise_moved(&mut self, oid: u32, causes: BTreeSet<MarkCause>) {
+    fn raise_moved(&mut self, oid: Oid, causes: BTreeSet<MarkCause>) {
         for cause in causes {
             self.raise(oid, cause, 0);
         }

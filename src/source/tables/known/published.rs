@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::source::tables::listing::{CapturedTables, PartitionedTable};
 
 const MAX_FORMER: usize = 250;
@@ -17,7 +17,7 @@ const MAX_FORMER: usize = 250;
 pub(crate) enum Parent {
     None,
     /// The OID and the `schema.table` of the partition's root table.
-    Root(u32, String),
+    Root(Oid, String),
     /// The table's root is unknown, because the table appeared in the stream but in no listing of the catalog.
     Unknown,
 }
@@ -37,20 +37,20 @@ pub(crate) struct PublishedTable {
     pub(crate) parent: Parent,
     /// The schema name and the table name that the table's change events have.
     pub(crate) name: TableName,
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
 }
 
 /// The OID of the last table that had a given name, and so wrote to that name's topic.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum NameHolder {
-    Listed(u32),
+    Listed(Oid),
     /// The OID of a table that had a given name in the replication stream, but never when the catalog was queried.
-    Streamed(u32),
-    Former(u32),
+    Streamed(Oid),
+    Former(Oid),
 }
 
 impl NameHolder {
-    pub(crate) fn oid(self) -> u32 {
+    pub(crate) fn oid(self) -> Oid {
         let (Self::Listed(oid) | Self::Streamed(oid) | Self::Former(oid)) = self;
         oid
     }
@@ -69,7 +69,7 @@ pub(crate) struct PublishedTables {
     pub(in crate::source::tables) forgotten: BTreeSet<Parent>,
     /// The roots of the partitions that an offset of 0.5.0 or earlier identifies only by OID. The first listing of
     /// the catalog after the upgrade empties this map.
-    pub(in crate::source::tables) unnamed: BTreeMap<u32, Parent>,
+    pub(in crate::source::tables) unnamed: BTreeMap<Oid, Parent>,
     /// The names of [all](Self::all) tables, which the stream looks up for each table.
     names: HashSet<TableName>,
 }
@@ -94,7 +94,7 @@ impl PublishedTables {
         self.names = self.all().map(|it| it.name.clone()).collect();
     }
 
-    pub(crate) fn add_unnamed(&mut self, oid: u32, parent: Parent) {
+    pub(crate) fn add_unnamed(&mut self, oid: Oid, parent: Parent) {
         self.unnamed.insert(oid, parent);
     }
 
@@ -123,7 +123,7 @@ impl PublishedTables {
 
     /// Returns, by OID, the `schema.table` of each table in the last listing of the catalog, and of each known
     /// partition root.
-    pub(crate) fn labels(&self) -> BTreeMap<u32, String> {
+    pub(crate) fn labels(&self) -> BTreeMap<Oid, String> {
         let mut labels = BTreeMap::new();
         for parent in self.forgotten.iter().chain(self.all().map(|it| &it.parent)) {
             if let Parent::Root(oid, label) = parent {
@@ -141,7 +141,7 @@ impl PublishedTables {
     }
 
     /// Returns the OIDs of the published partitions whose root's OID satisfies `is_wanted`.
-    pub(crate) fn partitions_of(&self, is_wanted: impl Fn(u32) -> bool) -> BTreeSet<u32> {
+    pub(crate) fn partitions_of(&self, is_wanted: impl Fn(Oid) -> bool) -> BTreeSet<Oid> {
         let tables = self.present.iter();
         let partitions =
             tables.filter(|it| matches!(it.parent, Parent::Root(oid, _) if is_wanted(oid)));
@@ -159,15 +159,15 @@ impl PublishedTables {
     pub(crate) fn former_partitions_by_root(
         &self,
         roots: &[PartitionedTable],
-    ) -> BTreeMap<u32, Vec<&PublishedTable>> {
+    ) -> BTreeMap<Oid, Vec<&PublishedTable>> {
         let by_label = BTreeMap::from_iter(roots.iter().map(|it| (&it.label, it.oid)));
         let attached = roots
             .iter()
             .map(|it| (it.oid, BTreeSet::from_iter(it.leaves.values())));
         let attached = BTreeMap::from_iter(attached);
-        let mut former: BTreeMap<u32, Vec<&PublishedTable>> = BTreeMap::new();
+        let mut former: BTreeMap<Oid, Vec<&PublishedTable>> = BTreeMap::new();
         for table in self.all() {
-            let candidates: BTreeSet<&u32> = match &table.parent {
+            let candidates: BTreeSet<&Oid> = match &table.parent {
                 Parent::None => continue,
                 Parent::Root(oid, label) => by_label.get(label).into_iter().chain([oid]).collect(),
                 Parent::Unknown => attached.keys().collect(),
@@ -244,7 +244,7 @@ impl PublishedTables {
     }
 
     /// Returns, for each table OID, the last parent that a listing of the catalog has shown.
-    fn parents(&self) -> BTreeMap<u32, Parent> {
+    fn parents(&self) -> BTreeMap<Oid, Parent> {
         let listed = self.all().map(|it| (it.oid, it.parent.clone()));
         let parents = self.unnamed.clone().into_iter().chain(listed);
         parents
@@ -266,7 +266,7 @@ impl PublishedTables {
 
     /// Records a table that appeared in the stream, because it may be dropped before the catalog is listed again.
     /// Returns whether its name is new.
-    pub(crate) fn add_streamed(&mut self, oid: u32, name: TableName) -> bool {
+    pub(crate) fn add_streamed(&mut self, oid: Oid, name: TableName) -> bool {
         let is_new = self.names.insert(name.clone());
         if is_new {
             let parent = Parent::Unknown;
@@ -296,9 +296,9 @@ mod tests {
 
     fn partitions(oids: Range<u32>) -> Vec<PublishedTable> {
         let partition = |oid| PublishedTable {
-            parent: Parent::Root(1, "public.events".to_owned()),
+            parent: Parent::Root(Oid(1), "public.events".to_owned()),
             name: name(&format!("events_of_{oid}")),
-            oid,
+            oid: Oid(oid),
         };
         oids.map(partition).collect()
     }
@@ -310,8 +310,12 @@ mod tests {
         let mut with_detached = partitions(2..4);
         with_detached[0].parent = Parent::None;
         tables.replace_present(with_detached);
-        assert!(!tables.add_streamed(3, name("events_of_3")));
-        for (oid, table) in [(4, "renamed"), (4, "events_of_4"), (5, "brief")] {
+        assert!(!tables.add_streamed(Oid(3), name("events_of_3")));
+        for (oid, table) in [
+            (Oid(4), "renamed"),
+            (Oid(4), "events_of_4"),
+            (Oid(5), "brief"),
+        ] {
             assert!(tables.add_streamed(oid, name(table)));
         }
         tables.replace_present(partitions(3..5));
@@ -348,7 +352,12 @@ mod tests {
         let mut tables = PublishedTables::new(Vec::new(), former, partitions(2..4));
         tables.replace_present(Vec::new());
         assert!(tables.forgotten.is_empty());
-        for (oid, has_ended) in [(17, true), (2, true), (3, false), (10, false)] {
+        for (oid, has_ended) in [
+            (Oid(17), true),
+            (Oid(2), true),
+            (Oid(3), false),
+            (Oid(10), false),
+        ] {
             let name = name(&format!("events_of_{oid}"));
             assert_eq!(tables.add_streamed(oid, name), has_ended, "{oid}");
         }
@@ -357,19 +366,19 @@ mod tests {
     #[test]
     fn an_unnamed_partition_is_forgotten_only_if_it_has_left_without_an_entry() {
         let root = PartitionedTable {
-            oid: 1,
+            oid: Oid(1),
             label: "public.events".to_owned(),
-            leaves: BTreeMap::from([(2, name("attached"))]),
+            leaves: BTreeMap::from([(Oid(2), name("attached"))]),
             key: None,
         };
         let captured = CapturedTables {
             partitioned: vec![root.clone()],
             ..CapturedTables::default()
         };
-        for (oid, is_forgotten) in [(2, false), (3, false), (4, true)] {
+        for (oid, is_forgotten) in [(Oid(2), false), (Oid(3), false), (Oid(4), true)] {
             let mut tables = PublishedTables::default();
             tables.add_unnamed(oid, Parent::Root(root.oid, root.label.clone()));
-            tables.add_streamed(3, name("in_backlog"));
+            tables.add_streamed(Oid(3), name("in_backlog"));
             tables.update(&captured);
             assert_eq!(tables.has_forgotten(&root), is_forgotten, "{oid}");
             tables.dismiss();

@@ -78,6 +78,7 @@ mod tests {
 
     use super::OptionsHistory::{MayHaveChanged, Pending, Unchanged};
     use super::*;
+    use crate::common::table::Oid;
     use crate::common::xid::Xid;
 
     /// With the transactions of the connector's publication and of another one.
@@ -89,7 +90,7 @@ mod tests {
             },
             rows: PublicationRows {
                 settings: 0,
-                xids: BTreeMap::from([(1, Xid::new(own)), (2, Xid::new(other))]),
+                xids: BTreeMap::from([(Oid(1), Xid::new(own)), (Oid(2), Xid::new(other))]),
             },
             is_pending: false,
         }

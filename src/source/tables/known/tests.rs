@@ -2,7 +2,7 @@ use super::verification::{ComparisonResult, Evidence, TableResult, TableVersion}
 use super::*;
 use crate::observability::{ComparisonVerdict, MarkCause, MarkKind};
 
-const OID: u32 = 7;
+const OID: Oid = Oid(7);
 
 /// Returns the result of a comparison that has found no records without a row.
 fn comparison(checksum: u32, lsn: u64, stale_values: Evidence) -> ComparisonResult {

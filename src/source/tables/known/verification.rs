@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::KnownTables;
+use crate::common::table::Oid;
 use crate::observability::{LastComparison, MarkCause, MarkKind};
 use crate::source::tables::listing::Destination;
 
@@ -20,7 +21,7 @@ pub(crate) struct ComparisonResult {
 /// Identifies a table and its definition at the time when its comparison with the topic began.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct TableVersion {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) checksum: u32,
     /// The end of the WAL when the comparison of the table began.
     pub(crate) lsn: u64,
@@ -65,7 +66,7 @@ impl KnownTables {
     pub(crate) fn apply_comparison(
         &mut self,
         comparison: &ComparisonResult,
-        checksums: &BTreeMap<u32, u32>,
+        checksums: &BTreeMap<Oid, u32>,
     ) {
         for result in &comparison.tables {
             self.apply_result(result, comparison.is_repair, checksums);
@@ -78,7 +79,7 @@ impl KnownTables {
         &mut self,
         result: &TableResult,
         is_repair: bool,
-        checksums: &BTreeMap<u32, u32>,
+        checksums: &BTreeMap<Oid, u32>,
     ) -> Vec<MarkCause> {
         let version = result.version;
         let oid = version.oid;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use super::origin::lineages;
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::Session;
 use crate::source::catalog::{Catalog, Publication, Table, oid_array};
 
@@ -31,7 +32,7 @@ const UNUSED: &str = "SET LOCAL lock_timeout = '100ms'; SELECT to_json(oid::bigi
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AttachedPartitions {
     /// Their `schema.table` names, by OID.
-    pub(crate) labels: BTreeMap<u32, String>,
+    pub(crate) labels: BTreeMap<Oid, String>,
     /// They were attached before this LSN.
     pub(crate) before: u64,
 }
@@ -55,8 +56,8 @@ impl AttachedPartitions {
             return Ok(Self::default());
         }
         let sql = ATTACHED.replace("$1", &lineages(&leaves));
-        let attached: Vec<u32> = Catalog::new(session).json(ATTEMPT, &sql).await?;
-        let attached: HashSet<u32> = attached.into_iter().collect();
+        let attached: Vec<Oid> = Catalog::new(session).json(ATTEMPT, &sql).await?;
+        let attached: HashSet<Oid> = attached.into_iter().collect();
         let leaves = leaves.into_iter().filter(|it| attached.contains(&it.oid));
         Ok(Self {
             labels: leaves.map(|it| (it.oid, it.label())).collect(),
@@ -72,7 +73,7 @@ impl AttachedPartitions {
         }
         // A size needs a lock. Without it, each partition may have had changes.
         let sql = UNUSED.replace("$1", &oid_array(self.labels.keys().copied()));
-        let unused: Vec<u32> = Catalog::new(session)
+        let unused: Vec<Oid> = Catalog::new(session)
             .json(ATTEMPT, &sql)
             .await
             .unwrap_or_default();

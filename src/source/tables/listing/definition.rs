@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::key_constraint::KeyConstraint;
 use super::stamps::{DataFile, TableStamps};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Publication, Table, TypeMembers, Types, oid_array};
 use crate::source::resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
@@ -83,18 +84,18 @@ pub(crate) struct ColumnState {
     /// Records have it, and no setting has its exact name.
     pub(crate) is_unnamed: bool,
     /// The OIDs of the enums and composite types that its values are or contain.
-    pub(crate) contained_types: Vec<u32>,
+    pub(crate) contained_types: Vec<Oid>,
 }
 
 #[derive(Deserialize)]
 struct Storage {
-    oid: u32,
+    oid: Oid,
     file: u32,
     toast: u32,
     live_rows: u64,
     columns: Vec<StoredColumn>,
     stamps: Vec<u32>,
-    key_constraints: Vec<(String, u32)>,
+    key_constraints: Vec<(String, Oid)>,
 }
 
 #[derive(Deserialize)]
@@ -121,7 +122,7 @@ const STORAGE: &str = "SELECT to_json(t) FROM (SELECT c.oid::bigint, relfilenode
 
 /// What a [`TableDefinition`] needs from the catalog, besides its table and the publication.
 pub(super) struct DefinitionRows {
-    storage: HashMap<u32, Storage>,
+    storage: HashMap<Oid, Storage>,
     types: Types,
     members: Vec<TypeMembers>,
 }
@@ -195,7 +196,7 @@ impl DefinitionRows {
                 columns,
                 last_number: sender.columns.last().map_or(0, |it| it.number),
                 file: storage.map_or(0, |it| it.file),
-                was_rewritten: storage.is_some_and(|it| it.file != it.oid),
+                was_rewritten: storage.is_some_and(|storage| storage.file != storage.oid.0),
                 hides_columns: hiding.contains(&sender.oid),
                 live_rows: parts
                     .filter_map(|it| Some(self.storage.get(&it.oid)?.live_rows))
@@ -243,8 +244,8 @@ impl DefinitionRows {
     }
 
     /// Returns [`ColumnState::contained_types`] by the OID of a column's type.
-    fn contained_types(&self) -> HashMap<u32, Vec<u32>> {
-        let mut contained: HashMap<u32, Vec<u32>> = HashMap::new();
+    fn contained_types(&self) -> HashMap<Oid, Vec<Oid>> {
+        let mut contained: HashMap<Oid, Vec<Oid>> = HashMap::new();
         for members in &self.members {
             for user in &members.used_by {
                 contained.entry(*user).or_default().push(members.oid);
@@ -254,8 +255,8 @@ impl DefinitionRows {
     }
 
     /// Returns, by OID, each enum and composite type that the sent columns of the `tables` use.
-    pub(super) fn type_members(&self, tables: &[TableDefinition]) -> BTreeMap<u32, TypeMembers> {
-        let used: BTreeSet<&u32> = tables
+    pub(super) fn type_members(&self, tables: &[TableDefinition]) -> BTreeMap<Oid, TypeMembers> {
+        let used: BTreeSet<&Oid> = tables
             .iter()
             .flat_map(|table| &table.columns)
             .flat_map(|column| &column.contained_types)
@@ -269,7 +270,7 @@ impl DefinitionRows {
 }
 
 /// The OID of the table itself, or of the partition that is the most likely to be older than a column.
-fn oldest_part(table: &Table) -> u32 {
+fn oldest_part(table: &Table) -> Oid {
     let leaves = table.leaves().filter(|leaf| !leaf.is_foreign);
     leaves.map(|leaf| leaf.oid).min().unwrap_or(table.oid)
 }

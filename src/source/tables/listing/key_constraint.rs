@@ -1,12 +1,13 @@
 //! The constraint that makes a table's record key unique.
 
+use crate::common::table::Oid;
 use crate::source::catalog::{Key, Table};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct KeyConstraint {
     /// Its OID in `pg_constraint`, or 0 for a plain unique index. `REINDEX`, `VACUUM FULL` and pg_repack keep it, but
     /// only a new constraint can differ in whether it is deferrable.
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     pub(crate) is_deferrable: bool,
     /// Under the replica identity of the table or of a partition, Postgres would accept updates with a deferrable key.
     pub(crate) allows_deferral: bool,
@@ -18,7 +19,7 @@ impl KeyConstraint {
     pub(super) fn of(
         table: &Table,
         columns: &[&str],
-        constraints: &[(String, u32)],
+        constraints: &[(String, Oid)],
     ) -> Option<Self> {
         let is_within = |key: &Key| {
             key.key_columns()
@@ -34,7 +35,7 @@ impl KeyConstraint {
             part.identity == 'f' || identity.is_some_and(|index| !is_within(index))
         });
         Some(Self {
-            oid: constraint.map_or(0, |(_, oid)| *oid),
+            oid: constraint.map_or(Oid::INVALID, |(_, oid)| *oid),
             is_deferrable: !key.is_immediate,
             allows_deferral,
         })

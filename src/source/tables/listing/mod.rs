@@ -22,7 +22,7 @@ use super::known::options::PublicationOptions;
 use super::known::tally::UpdateTally;
 use super::restrictions::Restrictions;
 use crate::common::diagnostic::Step;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::TableFilter;
 use crate::source::RuleNames;
 use crate::source::catalog::{Publication, Table, TypeMembers};
@@ -115,10 +115,10 @@ impl Exposure {
 pub(crate) struct CapturedTables {
     pub(crate) tables: Vec<CapturedTable>,
     /// The highest OID of all tables, also of those that are not captured.
-    pub(crate) newest_oid: u32,
+    pub(crate) newest_oid: Oid,
     pub(crate) restrictions: Restrictions,
     /// By OID, the enums and composite types in their columns.
-    pub(crate) type_members: BTreeMap<u32, TypeMembers>,
+    pub(crate) type_members: BTreeMap<Oid, TypeMembers>,
     pub(crate) attached: AttachedPartitions,
     pub(crate) partitioned: Vec<PartitionedTable>,
     /// The `schema.table` of the selected tables that the publication lacks.
@@ -127,7 +127,7 @@ pub(crate) struct CapturedTables {
     pub(crate) unpublished_roots: Vec<UnpublishedTable>,
     /// For the OID of each published table that is no partition, the OID of the catalog row that publishes it, or 0 if
     /// the publication has always had the table.
-    pub(crate) published_since: BTreeMap<u32, u32>,
+    pub(crate) published_since: BTreeMap<Oid, Oid>,
     /// The connector has no lists, and extends its own publication by every table.
     pub(crate) takes_every_table: bool,
     /// The publication has inserts, updates and deletes.

@@ -6,13 +6,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::postgres::literal;
 use crate::source::catalog::{Catalog, Member, Publication, Renamed, Table};
 
 /// How a table or a partition has entered the publication.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// Changes whenever it is added or attached again.
     pub(crate) entry: u32,
     /// The default value for a partition whose rows are sent under another name.
@@ -30,7 +31,7 @@ pub(crate) struct Origin {
 
 #[derive(Deserialize)]
 struct History {
-    oid: u32,
+    oid: Oid,
     /// The sum of the transaction ids that attached it and its ancestors.
     attachments: u32,
     rewritten_before: Option<u64>,
@@ -60,7 +61,7 @@ pub(super) async fn read_origins(
     catalog: Catalog<'_>,
     publication: &Publication,
     senders: &[Table],
-) -> Result<HashMap<u32, Origin>, Failure> {
+) -> Result<HashMap<Oid, Origin>, Failure> {
     let parts = Vec::from_iter(senders.iter().flat_map(Table::with_partitions));
     let sql = format!(
         "SELECT to_json(h) FROM (SELECT {} FROM {} JOIN pg_class c ON c.oid = tree.oid \
@@ -69,7 +70,7 @@ pub(super) async fn read_origins(
         lineages(&parts)
     );
     let histories: Vec<History> = catalog.json("look for new tables", &sql).await?;
-    let parts: HashMap<u32, &Table> = parts.into_iter().map(|it| (it.oid, it)).collect();
+    let parts: HashMap<Oid, &Table> = parts.into_iter().map(|it| (it.oid, it)).collect();
     let origins = histories
         .iter()
         .map(|it| (it.oid, Origin::new(parts[&it.oid], publication, it)));
@@ -86,7 +87,7 @@ impl Origin {
             is_known_empty: false,
             entry: history
                 .attachments
-                .wrapping_add(member.map_or(0, |it| it.oid)),
+                .wrapping_add(member.map_or(0, |member| member.oid.0)),
             is_as_created: history.is_as_created,
             is_published_from_start: history.is_as_created
                 && member.is_none_or(|it| it.oid < table.oid),

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CapturedTable, CapturedTables, usable_key};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::source::catalog::{Catalog, Publication, Table};
 
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionedTable {
-    pub(crate) oid: u32,
+    pub(crate) oid: Oid,
     /// Its `schema.table`.
     pub(crate) label: String,
     /// All partitions with rows by OID, also those that are not selected or published.
-    pub(crate) leaves: BTreeMap<u32, TableName>,
+    pub(crate) leaves: BTreeMap<Oid, TableName>,
     /// The columns of a key that is unique across the partitions.
     pub(crate) key: Option<Vec<String>>,
 }
@@ -25,7 +25,7 @@ impl CapturedTables {
     }
 
     /// Returns [`Self::partitioned_table_of`] for all partitions, by OID.
-    pub(crate) fn roots_by_leaf(&self) -> BTreeMap<u32, &PartitionedTable> {
+    pub(crate) fn roots_by_leaf(&self) -> BTreeMap<Oid, &PartitionedTable> {
         let mut roots = BTreeMap::new();
         for root in &self.partitioned {
             for leaf in root.leaves.keys() {

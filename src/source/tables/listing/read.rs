@@ -14,7 +14,7 @@ use super::origin::{Additions, Origin, read_origins};
 use super::partitioned::PartitionedTable;
 use super::{CapturedTable, CapturedTables, Exposure};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::offset::OwnTables;
 use crate::postgres::{ReadTransaction, Session};
@@ -82,7 +82,7 @@ async fn list(
 
 /// The results of all queries of a listing.
 struct CatalogRows {
-    newest_oid: u32,
+    newest_oid: Oid,
     publication: Publication,
     tally: Option<UpdateTally>,
     selection: Selection,
@@ -90,7 +90,7 @@ struct CatalogRows {
     senders: Senders,
     partitioned: Vec<PartitionedTable>,
     restrictions: RestrictionRows,
-    origins: HashMap<u32, Origin>,
+    origins: HashMap<Oid, Origin>,
     definitions: DefinitionRows,
     attached: AttachedPartitions,
 }
@@ -207,12 +207,19 @@ impl CatalogRows {
             .collect()
     }
 
-    fn published_since(&self) -> BTreeMap<u32, u32> {
+    fn published_since(&self) -> BTreeMap<Oid, Oid> {
         let additions = Additions::of(&self.publication);
         let tables = self.senders.tables.iter();
         tables
             .filter(|table| table.ancestors.is_empty())
-            .map(|table| (table.oid, additions.find(table).map_or(0, |it| it.oid)))
+            .map(|table| {
+                (
+                    table.oid,
+                    additions
+                        .find(table)
+                        .map_or(Oid::INVALID, |member| member.oid),
+                )
+            })
             .collect()
     }
 
@@ -254,7 +261,7 @@ impl CatalogRows {
 struct Senders {
     tables: Vec<Table>,
     /// For the OID of each partition that is selected through its root, the name of that root.
-    roots: BTreeMap<u32, TableName>,
+    roots: BTreeMap<Oid, TableName>,
     /// The `schema.table` of the selected tables that the publication lacks.
     unpublished: Vec<String>,
 }

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::table::Oid;
+
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct TableStamps {
     /// By the OID of the table itself, or of each partition whose rows are sent under its name.
-    pub(crate) files: BTreeMap<u32, DataFile>,
+    pub(crate) files: BTreeMap<Oid, DataFile>,
     /// In the order of the column numbers, the transaction that wrote the column's row in `pg_attrdef`, or in
     /// `pg_attribute` if it has no default. A new type replaces both rows, but `VACUUM FULL` also replaces the second
     /// if the column was added with a default. Freezing changes neither number.
@@ -33,7 +35,7 @@ impl DataFile {
 impl TableStamps {
     /// Whether the table or one of its partitions no longer has the file with which it was created.
     pub(crate) fn has_replaced_file(&self) -> bool {
-        self.files.iter().any(|(oid, file)| file.number != *oid)
+        self.files.iter().any(|(oid, file)| file.number != oid.0)
     }
 
     /// Returns the positions in [`Self::columns`] of the columns that may have been rewritten since `earlier`.
@@ -74,7 +76,7 @@ mod tests {
         TableStamps {
             files: files
                 .iter()
-                .map(|&(oid, number, toast)| (oid, DataFile { number, toast }))
+                .map(|&(oid, number, toast)| (Oid(oid), DataFile { number, toast }))
                 .collect(),
             columns: vec![700, second_column],
         }

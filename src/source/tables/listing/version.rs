@@ -6,10 +6,11 @@ use serde_json::json;
 
 use super::{CapturedTable, CapturedTables, PartitionedTable};
 use crate::common::hash::fnv1a;
+use crate::common::table::Oid;
 
 impl CapturedTables {
     /// Returns the version of each table and partitioned table, by OID.
-    pub(crate) fn checksums(&self) -> BTreeMap<u32, u32> {
+    pub(crate) fn checksums(&self) -> BTreeMap<Oid, u32> {
         let tables = self
             .tables
             .iter()

@@ -6,7 +6,7 @@ use super::copies::read_excluded_columns;
 use super::hiding::Hiding;
 use super::seen::{Membership, Output, SeenTable};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, Treatment};
 use crate::postgres::LockWait;
@@ -24,7 +24,7 @@ pub(crate) struct Restrictions {
     pub(super) excluded: Vec<ExcludedTable>,
     pub(super) excluded_columns: BTreeMap<u32, TableName>,
     /// The OIDs of all tables in the database, whether or not they are selected.
-    pub(in crate::source::tables) existing: HashSet<u32>,
+    pub(in crate::source::tables) existing: HashSet<Oid>,
 }
 
 /// A selected table or partition. The publication may lack it.
@@ -45,7 +45,7 @@ pub(in crate::source::tables) struct RestrictionRows {
     types: Option<Types>,
     excluded_columns: BTreeMap<u32, TableName>,
     /// The OIDs for [`SeenTable::may_be_detached`].
-    possibly_detached: HashSet<u32>,
+    possibly_detached: HashSet<Oid>,
 }
 
 impl RestrictionRows {
@@ -97,7 +97,7 @@ impl Restrictions {
         publication: &Publication,
     ) -> Result<Self, Failure> {
         let filter = &connector.tables;
-        let described: HashMap<u32, &Table> = partitions.iter().map(|it| (it.oid, it)).collect();
+        let described: HashMap<Oid, &Table> = partitions.iter().map(|it| (it.oid, it)).collect();
         let mut restrictions = Self {
             existing: selection.existing.clone(),
             excluded_columns: rows.excluded_columns.clone(),
@@ -181,7 +181,7 @@ impl Restrictions {
     }
 
     /// The table `oid`, if the publication has it.
-    pub(super) fn published(&self, oid: u32) -> Option<&SeenTable> {
+    pub(super) fn published(&self, oid: Oid) -> Option<&SeenTable> {
         self.tables
             .iter()
             .map(|table| &table.seen)
@@ -195,7 +195,7 @@ impl Restrictions {
     }
 
     /// Returns the OIDs of the tables whose change events lack a column or a part of one.
-    pub(in crate::source) fn with_hidden_columns(&self) -> HashSet<u32> {
+    pub(in crate::source) fn with_hidden_columns(&self) -> HashSet<Oid> {
         let hides = |seen: &&SeenTable| {
             let mut columns = seen.columns.iter();
             columns.any(|it| it.treatment != Some(Treatment::Published))
@@ -207,7 +207,7 @@ impl Restrictions {
     }
 
     /// Returns, by the OID of each table, the columns that the transforms hide completely.
-    pub(in crate::source) fn hidden_by_transforms(&self) -> HashMap<u32, Vec<&str>> {
+    pub(in crate::source) fn hidden_by_transforms(&self) -> HashMap<Oid, Vec<&str>> {
         let mut by_table = HashMap::new();
         for seen in self.of_change_events() {
             let columns = seen.columns.iter();
@@ -218,7 +218,7 @@ impl Restrictions {
     }
 
     /// Returns, by the OID of each table, the published columns that no setting has by their exact names.
-    pub(in crate::source) fn unnamed_columns(&self) -> HashMap<u32, Vec<&str>> {
+    pub(in crate::source) fn unnamed_columns(&self) -> HashMap<Oid, Vec<&str>> {
         let mut by_table = HashMap::new();
         for seen in self.of_change_events() {
             let names = seen

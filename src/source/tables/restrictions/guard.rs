@@ -20,6 +20,7 @@ use super::undecided::{self, LeftOutColumns, left_out_of};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{Doubt, HiddenNames, OffsetStore};
@@ -97,7 +98,7 @@ impl Review {
     }
 
     /// The OIDs of the tables whose change events gain a column that was hidden or left out.
-    pub(crate) fn tables_with_accepted_columns(&self) -> Vec<u32> {
+    pub(crate) fn tables_with_accepted_columns(&self) -> Vec<Oid> {
         let mut oids = Vec::new();
         for seen in self.listed.with_output().map(|table| &table.seen) {
             let left_out = self.left_out.get(&seen.oid);
@@ -300,7 +301,7 @@ impl NameGuard {
     /// Describes the table of a Relation message or a snapshot. `None` if nothing of it can be hidden.
     pub(crate) fn see(
         &self,
-        oid: u32,
+        oid: Oid,
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Option<SeenTable> {

@@ -1,5 +1,6 @@
 //! How well a column is hidden, by a `column.*` rule or by the chain of transforms.
 
+use crate::common::table::Oid;
 use crate::config::{
     ChangeTransform, SourceConnector, TimestampConversion, TimestampTarget, TransformKind,
     with_plain_dots,
@@ -10,8 +11,8 @@ use crate::source::TableRouting;
 use crate::source::resolved::{ColumnRule, RuleNames};
 use crate::source::row::{Relation, TableFacts};
 
-const DATE: u32 = 1082;
-const TIMES: [u32; 2] = [1083, 1266];
+const DATE: Oid = Oid(1082);
+const TIMES: [Oid; 2] = [Oid(1083), Oid(1266)];
 const DAY_MS: i64 = 86_400_000;
 
 /// A column's name that only a wildcard matches.
@@ -100,7 +101,7 @@ pub(super) fn is_coarsened(connector: &SourceConnector, column: &Column) -> bool
 }
 
 /// A date has no time of day to lose, and a time has no date.
-fn keeps_all_of(conversion: &TimestampConversion, type_oid: u32) -> bool {
+fn keeps_all_of(conversion: &TimestampConversion, type_oid: Oid) -> bool {
     if type_oid != DATE {
         return TIMES.contains(&type_oid);
     }

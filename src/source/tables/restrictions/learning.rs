@@ -7,7 +7,7 @@ use super::hiding::{is_included, is_mentioned};
 use super::judge::Judge;
 use super::loss::Cause;
 use super::seen::{Output, SeenTable};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::offset::{
     ColumnName, Doubt, HiddenNames, RowFilter, TableNames, Treatment, UNKNOWN_OID,
@@ -166,7 +166,7 @@ impl HiddenNames {
 
     /// Adds the tables that are excluded now, and their columns. Returns whether anything was new.
     pub(super) fn add_excluded(&mut self, listed: &Restrictions) -> bool {
-        let known: HashSet<u32> = self.excluded.iter().map(|it| it.oid).collect();
+        let known: HashSet<Oid> = self.excluded.iter().map(|it| it.oid).collect();
         let new = listed.excluded.iter().filter(|it| !known.contains(&it.oid));
         let count = self.excluded.len();
         let room = EXCLUDED_MAX.saturating_sub(count);
@@ -228,7 +228,7 @@ impl HiddenNames {
             }
             self.excluded.retain(|it| it.oid != UNKNOWN_OID);
         }
-        let undecided: HashSet<u32> = undecided.iter().map(|it| it.seen.oid).collect();
+        let undecided: HashSet<Oid> = undecided.iter().map(|it| it.seen.oid).collect();
         self.excluded
             .retain(|it| it.oid == UNKNOWN_OID || undecided.contains(&it.oid));
         self.excluded_columns.clear();
@@ -239,7 +239,7 @@ impl HiddenNames {
     }
 
     /// A table that hid something is remembered for the next table of its name, unless its root has other partitions.
-    fn forget_vanished(&mut self, present: &HashSet<&String>, undecided: &HashSet<u32>) {
+    fn forget_vanished(&mut self, present: &HashSet<&String>, undecided: &HashSet<Oid>) {
         let partitions = self
             .tables
             .iter()
@@ -276,7 +276,7 @@ impl HiddenNames {
 
 impl Restrictions {
     /// Accepts what the tables with these OIDs would publish now. Returns whether the `names` have changed.
-    pub(crate) fn accept(&self, names: &mut HiddenNames, oids: &HashSet<u32>) -> bool {
+    pub(crate) fn accept(&self, names: &mut HiddenNames, oids: &HashSet<Oid>) -> bool {
         let mut has_changed = false;
         for ListedTable { seen, .. } in self.with_output() {
             if oids.contains(&seen.oid) {

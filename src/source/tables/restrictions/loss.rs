@@ -7,6 +7,7 @@ use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::config::{ColumnMismatch, SourceConnector};
 use crate::offset::{Doubt, ExcludedTable, HiddenNames, RowFilter, Treatment};
 use crate::postgres::identifier;
@@ -51,7 +52,7 @@ impl Cause {
 #[derive(Debug, Clone)]
 pub(crate) struct LostRestriction {
     /// The OID of the table under whose name the rows are published.
-    pub(crate) sender: u32,
+    pub(crate) sender: Oid,
     /// The `schema.table` whose addition to the publication would publish the rows.
     selected: String,
     pub(super) cause: Cause,

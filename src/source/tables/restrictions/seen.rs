@@ -3,6 +3,7 @@
 use super::hiding::{Hiding, by_transforms, is_coarsened, is_named_by_rule};
 use super::undecided::UndecidedColumn;
 use super::usage::Usage;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{Doubt, Treatment};
@@ -13,7 +14,7 @@ use crate::source::{RouteTable, TableRouting};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SeenTable {
-    pub(super) oid: u32,
+    pub(super) oid: Oid,
     /// The `schema.table` names by which rules match it: its own, and then those of its roots.
     pub(super) names: Vec<String>,
     pub(super) output: Output,
@@ -122,7 +123,7 @@ impl SeenTable {
     pub(super) fn of_relation(
         connector: &SourceConnector,
         routing: RouteTable,
-        oid: u32,
+        oid: Oid,
         relation: &Relation,
         table: &ResolvedTable,
     ) -> Self {

@@ -8,7 +8,7 @@ use super::loss::{Cause, LostRestriction};
 use super::seen::SeenTable;
 use super::undecided::{ColumnDecisions, LeftOutColumns, UndecidedColumn};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::offset::{
     HiddenNames, Own, StoredOffset, TableNames, Treatment, UNKNOWN_OID, is_complete,
@@ -24,7 +24,7 @@ use crate::source::tables::known::KnownTables;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LastListing {
     /// The OIDs of the tables and partitions with change events; `None` if the catalog has never been listed.
-    pub(crate) tables: Option<BTreeSet<u32>>,
+    pub(crate) tables: Option<BTreeSet<Oid>>,
     pub(crate) partitions: KnownPartitions,
     pub(super) past: Past,
     pub(super) names: HiddenNames,
@@ -34,9 +34,9 @@ pub(crate) struct LastListing {
     /// The offset has lost its tables, so any of them may have had any restriction.
     is_lost: bool,
     /// The OIDs of the tables whose restrictions an operator has not confirmed since.
-    pub(in crate::source::tables) unconfirmed: BTreeSet<u32>,
+    pub(in crate::source::tables) unconfirmed: BTreeSet<Oid>,
     /// The table's OID and the number of each column that prevents an automatic snapshot until the file names it.
-    pub(super) unreviewed: BTreeSet<(u32, u16)>,
+    pub(super) unreviewed: BTreeSet<(Oid, u16)>,
 }
 
 /// Which tables the connector has published. It matters only while the offset has no names.
@@ -49,7 +49,7 @@ pub(super) enum Past {
     /// The offset is Debezium's or cannot be read, so the publication is the best evidence.
     Unlisted,
     Tables {
-        oids: BTreeSet<u32>,
+        oids: BTreeSet<Oid>,
         labels: HashSet<String>,
     },
 }
@@ -242,7 +242,7 @@ impl LastListing {
         if names.tables.is_empty() {
             names = self.released.upgrade(connector, listed);
             names.matched.clone_from(&self.names.matched);
-            let oids: HashSet<u32> = names.tables.values().map(|it| it.oid).collect();
+            let oids: HashSet<Oid> = names.tables.values().map(|it| it.oid).collect();
             let mut accepted = names.clone();
             for ListedTable { seen, .. } in listed.with_output() {
                 let is_new = !names.tables.contains_key(seen.label()) && !oids.contains(&seen.oid);
@@ -286,7 +286,7 @@ impl HiddenNames {
             .values()
             .chain(&self.displaced)
             .filter(|it| it.hides_columns());
-        let hiding: HashSet<u32> = hiding.map(|it| it.oid).collect();
+        let hiding: HashSet<Oid> = hiding.map(|it| it.oid).collect();
         for ListedTable { seen, .. } in listed.with_output() {
             let table = self.tables.get_mut(seen.label());
             let Some(table) = table.filter(|it| !it.hides_columns() && !hiding.contains(&seen.oid))

@@ -7,7 +7,7 @@ use super::loss::LostRestriction;
 use super::seen::{Membership, SeenFilter, SeenTable};
 use super::stored::LastListing;
 use super::undecided::{self, left_out_of};
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, HiddenNames, UNKNOWN_OID};
@@ -24,7 +24,7 @@ const ITEM: Table = table(1, "item", "id note ssn");
 /// `names` has the table's name, followed by that of its root. `columns` has `-` for each dropped one.
 #[derive(Clone, Copy)]
 struct Table {
-    oid: u32,
+    oid: Oid,
     names: &'static str,
     columns: &'static str,
     has_filter: bool,
@@ -32,7 +32,7 @@ struct Table {
 
 const fn table(oid: u32, names: &'static str, columns: &'static str) -> Table {
     Table {
-        oid,
+        oid: Oid(oid),
         names,
         columns,
         has_filter: false,
@@ -65,7 +65,7 @@ fn see(connector: &SourceConnector, table: Table) -> SeenTable {
     let columns = catalog.iter().map(|(number, name)| Column {
         name: name.clone(),
         key: *number == 1,
-        type_oid: 25,
+        type_oid: Oid(25),
         type_modifier: -1,
     });
     let relation = Relation {
@@ -463,7 +463,7 @@ fn the_line_that_publishes_names_what_would_prevent_the_snapshot() {
     let file = [EXCLUDED, (ACCEPT, "s[.]item[.]a.*")];
     let mut earlier = LastListing::of_first_start();
     earlier.names = Stored::after(&file, &[ITEM]).names();
-    earlier.unreviewed.insert((1, 4));
+    earlier.unreviewed.insert((Oid(1), 4));
     let connector = connector(&file);
     let listed = list(&connector, &[table(1, "item", "id note ssn age tax")]);
     let verdict = listed.verdict(&connector, &earlier);

@@ -10,6 +10,7 @@ use super::seen::SeenTable;
 use super::stored::LastListing;
 use super::usage::Usage;
 use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::{ColumnMismatch, SourceConnector};
 use crate::offset::{Doubt, HiddenNames, Treatment};
@@ -23,7 +24,7 @@ const PAGE: &str = "docs/change-events-tables.md#undecided-columns";
 const DESCRIBED_COLUMNS: usize = 5;
 
 /// By the OID of each table that has some, the names of the columns that are left out.
-pub(crate) type LeftOutColumns = HashMap<u32, Vec<String>>;
+pub(crate) type LeftOutColumns = HashMap<Oid, Vec<String>>;
 
 #[derive(Debug, Clone)]
 pub(super) struct UndecidedColumn {
@@ -96,7 +97,7 @@ impl ColumnDecisions {
         &self,
         connector: &SourceConnector,
         routing: RouteTable,
-        oid: u32,
+        oid: Oid,
         relation: &Relation,
         table: &mut ResolvedTable,
     ) -> bool {

@@ -2,6 +2,7 @@
 
 use super::current::Restrictions;
 use super::hiding::Hiding;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::offset::{ColumnName, ExcludedTable, HiddenNames, RowFilter, TableNames, Treatment};
 use crate::source::resolved::RuleNames;
@@ -79,7 +80,7 @@ impl ReleasedNames {
 
 fn of_guarded(
     connector: &SourceConnector,
-    oid: u32,
+    oid: Oid,
     label: &str,
     table: &GuardedTable,
 ) -> TableNames {

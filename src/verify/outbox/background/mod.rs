@@ -61,6 +61,7 @@ use super::topics::Topics;
 use crate::common::error::Failure;
 use crate::common::lasting_losses::UnprovenReason;
 use crate::common::log::{LogCode, warn};
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::SourceConnector;
 use crate::offset::{ComparedEvents, HorizonTracker, VerifiedPosition};
@@ -105,7 +106,7 @@ pub(crate) struct VerificationRequest<'a> {
     pub(crate) listing: &'a CatalogListing,
     pub(crate) horizon: &'a HorizonTracker,
     /// Limits the run to the tables with these OIDs, and to those that earlier runs have compared.
-    pub(crate) tables: Option<&'a [u32]>,
+    pub(crate) tables: Option<&'a [Oid]>,
     /// Only the default asks for the run, so it fails instead of scanning large tables.
     pub(crate) is_optional: bool,
     /// Whether to search the topics again for the events that are known to be missing, however long
@@ -145,7 +146,7 @@ pub(crate) struct LostLog {
 pub(crate) struct TableDoubts {
     pub(crate) label: String,
     /// The OIDs of the outbox table and of its compared partitions or children.
-    pub(crate) oids: Vec<u32>,
+    pub(crate) oids: Vec<Oid>,
     pub(crate) deleted_until_ms: Option<i64>,
     /// The transaction of the newest unverified row.
     pub(crate) unknown_xid: Option<FullXid>,

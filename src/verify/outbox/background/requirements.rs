@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::reasons::ROWS_DELETED;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
+use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::offset::VerifiedPosition;
 use crate::postgres::{Session, is_refusal};
@@ -54,7 +55,7 @@ pub(crate) async fn check_catalog(
 }
 
 pub(super) async fn check_size(session: &Session, tables: &[ComparedTable]) -> Result<(), Failure> {
-    let members: Vec<u32> = tables.iter().flat_map(ComparedTable::member_oids).collect();
+    let members: Vec<Oid> = tables.iter().flat_map(ComparedTable::member_oids).collect();
     if estimated_bytes(session, &members).await? <= MAX_SCANNED_GB << 30 {
         return Ok(());
     }

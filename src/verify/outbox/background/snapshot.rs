@@ -13,6 +13,7 @@ use super::window::{Moment, Window};
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::{Autocreate, SourceConnector};
 use crate::offset::{ChangeCounts, Horizon, NewestRow, VerifiedPosition, Witness};
@@ -192,13 +193,13 @@ impl Snapshot {
     }
 
     /// The OIDs of all compared tables, partitions and children, sorted.
-    pub(super) fn members(&self) -> Vec<u32> {
+    pub(super) fn members(&self) -> Vec<Oid> {
         members(&self.tables)
     }
 
     pub(super) fn has_lost_member(&self, previous: &VerifiedPosition) -> bool {
         let members = self.members();
-        let is_member = |oid: &u32| members.binary_search(oid).is_ok();
+        let is_member = |oid: &Oid| members.binary_search(oid).is_ok();
         !previous.members.iter().all(is_member)
     }
 
@@ -372,8 +373,8 @@ async fn first_reused_xid(
 fn compared_tables(
     mut tables: Vec<ComparedTable>,
     connector: &SourceConnector,
-    wanted: Option<&[u32]>,
-    known: &[u32],
+    wanted: Option<&[Oid]>,
+    known: &[Oid],
 ) -> Result<Vec<ComparedTable>, Failure> {
     check_tables(connector, &tables)?;
     // Without lists, the publication chooses the tables.
@@ -391,14 +392,14 @@ fn compared_tables(
     Ok(tables)
 }
 
-fn members(tables: &[ComparedTable]) -> Vec<u32> {
+fn members(tables: &[ComparedTable]) -> Vec<Oid> {
     let mut members = Vec::from_iter(tables.iter().flat_map(ComparedTable::member_oids));
     members.sort_unstable();
     members
 }
 
 /// Fails if `current` has the OID of a table or partition that the sorted `listed` lacks.
-fn verify_no_new_member(listed: &[u32], current: &[u32]) -> Result<(), Failure> {
+fn verify_no_new_member(listed: &[Oid], current: &[Oid]) -> Result<(), Failure> {
     if current.iter().all(|oid| listed.binary_search(oid).is_ok()) {
         return Ok(());
     }
@@ -425,7 +426,7 @@ async fn find_parts(
     horizons: [&Horizon; 2],
     visible: Lsn,
 ) -> Result<Vec<Part>, Failure> {
-    let is_new = |oid: u32| previous.has_run() && previous.members.binary_search(&oid).is_err();
+    let is_new = |oid: Oid| previous.has_run() && previous.members.binary_search(&oid).is_err();
     let mut parts = Vec::new();
     for table in tables {
         let witnesses = horizons.iter().flat_map(|it| it.witnesses_of(&table.label));
@@ -486,9 +487,9 @@ mod tests {
 
     #[test]
     fn only_a_member_that_was_not_listed_ends_a_run() {
-        assert!(verify_no_new_member(&[1, 2], &[1, 2]).is_ok());
-        assert!(verify_no_new_member(&[1, 2], &[2]).is_ok());
-        assert!(verify_no_new_member(&[1, 2], &[2, 3]).is_err());
+        assert!(verify_no_new_member(&[Oid(1), Oid(2)], &[Oid(1), Oid(2)]).is_ok());
+        assert!(verify_no_new_member(&[Oid(1), Oid(2)], &[Oid(2)]).is_ok());
+        assert!(verify_no_new_member(&[Oid(1), Oid(2)], &[Oid(2), Oid(3)]).is_err());
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::offset::{DeleteStatistics, Own, Ownership};
 use crate::postgres::{Session, number};
 
@@ -34,16 +35,16 @@ const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
 /// deletes, as on a standby.
 pub(crate) async fn read_deletes(
     session: &Session,
-    tables: &[u32],
+    tables: &[Oid],
 ) -> Result<Option<DeleteStatistics>, Failure> {
-    let oids: Vec<String> = tables.iter().map(u32::to_string).collect();
+    let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = COUNTED.replace("{tables}", &oids.join(","));
     let rows = session.rows(ATTEMPT, &sql).await?;
     let Some(reset) = rows.first().and_then(|row| row.get("reset_us")) else {
         return Ok(None);
     };
     let mut total = 0;
-    let mut unexplained = BTreeMap::<u32, i64>::new();
+    let mut unexplained = BTreeMap::<Oid, i64>::new();
     let mut recorded = Vec::new();
     for row in &rows {
         let (Some(table), Some(deleted)) = (row.get("outbox"), row.get("deleted")) else {
@@ -97,7 +98,7 @@ impl DeleteWatch {
         self.read_at = Some(Instant::now());
         let mut tables = ownership.all();
         tables.retain(|_, own| matches!(own, Own::Table(_)));
-        let tables: Vec<u32> = tables.into_keys().collect();
+        let tables: Vec<Oid> = tables.into_keys().collect();
         match read_deletes(session, &tables).await {
             Ok(statistics) => {
                 self.has_news |= statistics.is_some() && statistics != self.last;

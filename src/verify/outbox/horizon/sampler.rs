@@ -19,6 +19,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::kafka::WrittenEnds;
@@ -62,7 +63,7 @@ impl LateTables {
         &self,
         session: &Session,
         stored: &OwnTables,
-    ) -> Result<Vec<u32>, Failure> {
+    ) -> Result<Vec<Oid>, Failure> {
         if !self.connector.has_event_ids() || stored.is_empty() || !is_complete(stored) {
             return Ok(Vec::new());
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{FastMap, wall_clock_ms};
+use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::offset::{HorizonTracker, Ownership, Witness, event_key};
@@ -23,7 +24,7 @@ pub(crate) struct WitnessCollector {
     ownership: Ownership,
     horizon: HorizonTracker,
     /// The positions of the id and time columns, by the OID of a table or partition.
-    columns: FastMap<u32, Columns>,
+    columns: FastMap<Oid, Columns>,
     tables: Vec<Table>,
     /// The indexes of the tables that have a row in the open transaction.
     open: Vec<usize>,
@@ -110,7 +111,7 @@ impl WitnessCollector {
 
     /// The index of the event id column in the streamed rows of the table `oid`; `None` unless that
     /// is a known outbox table or partition.
-    pub(crate) fn id_position(&self, oid: u32) -> Option<usize> {
+    pub(crate) fn id_position(&self, oid: Oid) -> Option<usize> {
         self.columns.get(&oid).map(|columns| columns.id)
     }
 

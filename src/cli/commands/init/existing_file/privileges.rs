@@ -10,7 +10,7 @@ use crate::cli::commands::init::dialogue::Dialogue;
 use crate::cli::commands::init::survey::{ROLE_ON_NEON, replication_grant};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::{Secret, SourceConnector};
 use crate::postgres::{
     LockWait, Session, identifier, is_refusal, literal, lock_against_migrations,
@@ -26,7 +26,7 @@ pub(super) struct Privileges {
     role_exists: bool,
     grants: Vec<Grant>,
     /// The OIDs of the tables that the role can read only after the grants.
-    opened: BTreeSet<u32>,
+    opened: BTreeSet<Oid>,
 }
 
 struct Grant {
@@ -42,8 +42,8 @@ struct Role {
     can_replicate: bool,
     can_connect: bool,
     /// Those of the tables in whose schema the role lacks USAGE.
-    without_usage: BTreeSet<u32>,
-    unreadable: BTreeSet<u32>,
+    without_usage: BTreeSet<Oid>,
+    unreadable: BTreeSet<Oid>,
 }
 
 const CAN_REPLICATE: &str = "(rolsuper OR rolreplication OR EXISTS (SELECT FROM pg_roles managed \

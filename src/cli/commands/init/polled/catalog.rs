@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::computed::Computed;
 use crate::common::error::Failure;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::postgres::{LockWait, Session, number, table_rows};
 use crate::source::Catalog;
 use crate::source::catalog::{self, oid_array};
@@ -255,12 +255,12 @@ pub(super) async fn plausible(session: &Session) -> Result<Vec<Table>, Failure> 
 async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Table>, Failure> {
     let sql = COLUMNS.replace("$1", &oid_array(found.iter().map(|table| table.oid)));
     let wait = LockWait::within_query_timeout(session);
-    let columns = Catalog::new(session).json_with_locks::<(u32, Vec<Column>)>(
+    let columns = Catalog::new(session).json_with_locks::<(Oid, Vec<Column>)>(
         wait,
         "read the columns of outbox tables",
         &sql,
     );
-    let mut columns: HashMap<u32, Vec<Column>> = columns.await?.into_iter().collect();
+    let mut columns: HashMap<Oid, Vec<Column>> = columns.await?.into_iter().collect();
     let tables = found.into_iter().filter_map(|table| {
         let columns = columns.remove(&table.oid)?.into_iter();
         Some(Table {

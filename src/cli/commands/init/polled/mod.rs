@@ -35,6 +35,7 @@ use super::dialogue::Dialogue;
 use super::files::Pairs;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::common::text::counted;
 use crate::dry_run::relay::RelayRows;
 use crate::kafka::KeyPartitioner;
@@ -169,7 +170,7 @@ async fn with_children(session: &Session, label: &str) -> Result<Vec<Table>, Fai
     };
     let mut tables = Vec::new();
     if parent.has_children {
-        let children: Vec<u32> = catalog
+        let children: Vec<Oid> = catalog
             .all_tables()
             .await?
             .iter()

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use super::world::{Row, World};
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::{
     ChangeCounts, DeliveredEvents, Horizon, LogHistory, NewestRow, RowChecksum, TableBaseline,
@@ -204,7 +205,7 @@ impl Verifier {
         let has_doubt =
             world.lost_log.take().is_some() && tally.doubt_about_lost_logs(&judge).is_some();
         tally.close_lost_logs(&judge, has_doubt, &mut position);
-        position.members = vec![1];
+        position.members = vec![Oid(1)];
         let settled = world
             .disk
             .rows

@@ -3,6 +3,7 @@
 use super::is_same_row;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::{ExistingRowsLoss, LateJoin, RowScope, SkippedRows, XminSample};
 use crate::source::{ComparedTable, Condition};
@@ -162,7 +163,7 @@ impl GapRequest {
 
     /// The OIDs of the partitions or children of `table` that were added to the publication after
     /// they may have had rows; empty if that applies to the whole table.
-    pub(super) fn late_members(&self, table: &ComparedTable) -> Vec<u32> {
+    pub(super) fn late_members(&self, table: &ComparedTable) -> Vec<Oid> {
         let joins = self.horizon.late.iter();
         let joins =
             joins.filter(|late| late.table == table.label && self.late_table(table).is_none());

@@ -9,6 +9,7 @@ use super::deletes::{
     CleanedTable, find_deletes, find_unreported_session, lacks_row_of_newest_record,
 };
 use crate::common::error::{Class, Failure};
+use crate::common::table::Oid;
 use crate::common::text::rfc3339;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
@@ -199,7 +200,7 @@ impl<'r> Completeness<'r> {
         comparison: &mut Comparison,
         until: Instant,
     ) -> Result<bool, Failure> {
-        let tables: Vec<u32> = comparison.tables.iter().map(ComparedTable::oid).collect();
+        let tables: Vec<Oid> = comparison.tables.iter().map(ComparedTable::oid).collect();
         let horizon = &self.request.horizon;
         let has_same_wal = self.request.history == WalHistory::Same;
         loop {

@@ -18,6 +18,7 @@ use rdkafka::Message as _;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::common::error::Failure;
+use crate::common::table::Oid;
 use crate::offset::DeleteStatistics;
 use crate::postgres::Session;
 use crate::source::{Catalog, ComparedTable, Condition, TableWrites, counted_changes};
@@ -50,7 +51,7 @@ const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// An outbox table whose cleanup job may have deleted the row of the last delivered event. A
 /// recovery must still check that nothing else has deleted undelivered rows.
 pub(super) struct CleanedTable {
-    oid: u32,
+    oid: Oid,
     pub(super) label: String,
     before_gap: Option<UnexplainedDeletes>,
 }
@@ -103,7 +104,7 @@ impl CleanedTable {
                 .map(|table| (table, LATE_STATISTICS.to_owned()));
             return Ok(doubts.collect());
         }
-        let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+        let oids: Vec<Oid> = tables.iter().map(|table| table.oid).collect();
         loop {
             let is_final = since.elapsed() >= STATISTICS_DELAY;
             let statistics = read_deletes(session, &oids).await?;

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid};
 use crate::postgres::is_missing_publication;
 use crate::source::Condition;
@@ -13,7 +14,7 @@ use crate::verify::outbox::rows::{Routed, SlotItem};
 use crate::verify::outbox::{Comparison, SCAN_MARGIN_MS};
 
 /// Stands for the table of a logical message.
-const NO_TABLE: u32 = 0;
+const NO_TABLE: Oid = Oid::INVALID;
 
 #[derive(Default)]
 pub(super) struct SlotBacklog {
@@ -23,14 +24,14 @@ pub(super) struct SlotBacklog {
     /// Kafka already has some of the events.
     pub(super) is_partly_delivered: bool,
     /// The OIDs of the tables with an event that has neither a row nor a record.
-    pub(super) only_in_slot: HashSet<u32>,
+    pub(super) only_in_slot: HashSet<Oid>,
 }
 
 /// An insert in the slot.
 struct Insert {
     routed: Routed,
     letter_key: u64,
-    table: u32,
+    table: Oid,
     xid: FullXid,
     commit_ms: i64,
 }
@@ -42,7 +43,7 @@ struct Unmatched(HashMap<u64, UnmatchedEvent>);
 #[derive(Clone, Copy)]
 struct UnmatchedEvent {
     hashes: [u64; 3],
-    table: u32,
+    table: Oid,
 }
 
 /// The fingerprints of all forms of a record, or the letter key of a poison event.
@@ -84,7 +85,7 @@ impl SlotBacklog {
         comparison: &mut Comparison,
         start: &SlotStart,
         until: Option<Lsn>,
-        is_wanted: impl Fn(u32) -> bool,
+        is_wanted: impl Fn(Oid) -> bool,
     ) -> Result<Self, Failure> {
         let mut backlog = Self::default();
         let mut unmatched = Unmatched::default();
