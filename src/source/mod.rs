@@ -23,6 +23,7 @@ mod preflight;
 mod publication;
 mod resolved;
 pub(crate) mod row;
+mod row_access;
 mod selected;
 mod server;
 mod session_factory;

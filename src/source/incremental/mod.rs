@@ -24,7 +24,6 @@ mod cursor;
 mod empty_tables;
 #[cfg(test)]
 mod model;
-mod order;
 mod partition_tree;
 mod plan;
 mod reader;
@@ -35,10 +34,11 @@ mod visibility;
 mod wal_end;
 mod window;
 
+pub(crate) use super::row_access::Key;
 pub(crate) use basis::PlanBasis;
 pub(crate) use connection::{ChunkConnection, is_transient};
 pub(crate) use cursor::{Step, TableCursor};
-pub(crate) use partition_tree::{LocatedKey, reader_of, rows_through};
+pub(crate) use partition_tree::LocatedKey;
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};
@@ -55,11 +55,9 @@ use serde::{Deserialize, Serialize};
 use crate::common::lsn::Lsn;
 use crate::common::table::Oid;
 use crate::config::syntax::key_list::KeyTerms;
-use crate::postgres::row::{Cell, OwnedTuple, Tuple};
+use crate::postgres::row::OwnedTuple;
+use crate::source::row_access::key_of;
 use visibility::Visibility;
-
-/// The text of a row's key columns. Keys are only tested for equality here; Postgres alone orders them.
-pub(crate) type Key = Vec<String>;
 
 /// The rows of a table that a snapshot publishes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -133,19 +131,11 @@ enum Extent {
     Keys(Vec<Key>),
 }
 
-/// `None` if a part of the key is NULL or was not sent.
-fn key_of(row: Tuple<'_>, positions: &[usize]) -> Option<Key> {
-    let text = |position: &usize| match row.cell(*position) {
-        Cell::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
-        Cell::Null | Cell::Unchanged => None,
-    };
-    positions.iter().map(text).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::common::xid::Xid;
+    use crate::postgres::row::Cell;
 
     #[test]
     fn the_newest_keys_of_a_moving_row_are_kept() {

@@ -11,6 +11,7 @@ use crate::common::error::Failure;
 use crate::common::table::Oid;
 use crate::postgres::{Connection, Doing, LockWait, Session, array, identifier, literal, number};
 use crate::source::catalog::{Catalog, Publication, Table, oid_array, with_descendants};
+use crate::source::row_access::{reader_of, rows_through};
 use crate::source::tables::{CapturedTable, usable_key};
 
 /// The partitions under a partition's root, including itself.
@@ -36,33 +37,6 @@ struct Partition {
 pub(crate) struct LocatedKey {
     pub(crate) key: Key,
     pub(crate) partition: Option<Oid>,
-}
-
-/// The table through which the role reads the keys of `table`. A grant on a root does not extend to its partitions.
-pub(crate) fn reader_of<'t>(table: &'t Table, relatives: &'t [Table]) -> &'t Table {
-    if table.may_select || table.partitioned {
-        return table;
-    }
-    let is_readable_ancestor = |it: &&Table| it.may_select && table.ancestors.contains(&it.oid);
-    relatives.iter().find(is_readable_ancestor).unwrap_or(table)
-}
-
-/// The table as an item of `FROM` or `LOCK`, without its children by `INHERITS`.
-pub(super) fn without_children(table: &Table) -> String {
-    let only = if table.partitioned { "" } else { "ONLY " };
-    format!("{only}{}", table.qualified())
-}
-
-/// The rows of `table` as an item of `FROM`.
-pub(crate) fn rows_through(table: &Table, reader: &Table) -> String {
-    let rows = without_children(reader);
-    if reader.oid == table.oid {
-        return rows;
-    }
-    format!(
-        "(SELECT *, xmin FROM {rows} WHERE tableoid = {}) leaf",
-        table.oid
-    )
 }
 
 impl PartitionTree {
@@ -145,7 +119,7 @@ impl PartitionTree {
             "SELECT count(*) FROM {} WHERE ({}) AND {}",
             partition.rows,
             partition.row_filter,
-            plan.has_key_in(keys)
+            plan.access.has_key_in(keys)
         ))
     }
 
@@ -178,7 +152,7 @@ impl PartitionTree {
             format!(
                 "coalesce({}, ARRAY(SELECT {column} FROM {} LIMIT 0))",
                 literal(&texts),
-                plan.all_rows
+                plan.access.all_rows
             )
         });
         let named = Vec::from_iter(columns.iter().map(|column| format!("named.{column}")));
@@ -189,7 +163,7 @@ impl PartitionTree {
                 format!(
                     "EXISTS (SELECT FROM (SELECT * FROM {}) present WHERE {})",
                     partition.rows,
-                    plan.has_key(&named)
+                    plan.access.has_key(&named)
                 )
             };
             format!(" WHEN {test} THEN {}", partition.oid)

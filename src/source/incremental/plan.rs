@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use super::basis::{Attribute, PlanBasis, definition, limits};
-use super::order::ColumnOrder;
-use super::partition_tree::{PartitionTree, reader_of, rows_through, without_children};
-use super::{Key, Range, Wanted, key_of};
+use super::partition_tree::PartitionTree;
+use super::{Key, Range, Wanted};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -13,11 +12,12 @@ use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::{Database, SourceConnector};
 use crate::postgres::row::{Cell, Column, OwnedTuple, Tuple};
-use crate::postgres::{Connection, Doing, LockWait, Purpose, Session, identifier, literal};
+use crate::postgres::{Connection, Session, identifier, literal};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
+use crate::source::row_access::{self, KeyColumn, RowAccess, key_of, reader_of, without_children};
 use crate::source::snapshot::reject_row_security;
 use crate::source::tables::{CapturedTable, Exposure, usable_key};
 
@@ -52,10 +52,7 @@ pub(crate) struct Plan {
     pub(super) has_condition: bool,
     /// If policies apply, a query for whether they still show every row.
     pub(super) policy_check: Option<String>,
-    /// For each key column, its [`ColumnOrder::suffix`].
-    suffixes: Vec<String>,
-    /// The table, as an item of `FROM`.
-    pub(super) all_rows: String,
+    pub(super) access: RowAccess,
     /// A subquery for the wanted rows, with the start of a `WHERE` clause.
     wanted_rows: String,
 }
@@ -119,29 +116,31 @@ impl Plan {
         let options = connector.change_events.as_ref();
         let mut description = basis.types.description(&relation, table, options)?;
         description.is_partitioned = table.partitioned;
-        let (resolved, search_path, orders) = tokio::try_join!(
+        let (resolved, key_columns) = tokio::try_join!(
             ResolvedTable::read_as(session, connector, &relation, description, &names),
-            search_path(session, oid, &index.name, user),
-            ColumnOrder::read(session, oid, &index.name),
+            KeyColumn::read(session, table, index),
         )?;
-        // The table or its index has been dropped or renamed since the basis was read.
-        if orders.is_empty() {
+        let Some(key_columns) = key_columns else {
             return Ok(None);
+        };
+        let search_path = search_path(&key_columns, user)?;
+        if key_columns.iter().any(|column| !column.has_usual_equality) {
+            return Err(Failure::config(format!(
+                "index {} has an operator class with an equality of its own, so the order of its \
+                 columns may have ties; add a primary key",
+                index.name
+            )));
         }
-        if let Some(schema) = orders
+        if let Some(schema) = key_columns
             .iter()
-            .find_map(|order| order.denied_schema.as_deref())
+            .find_map(|column| column.denied_schema.as_deref())
         {
             return Err(missing_usage(schema, user));
         }
         relation.oid = Oid::INVALID;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
-        let filter = catalog
-            .row_filters_within(LockWait::brief(), publication, std::slice::from_ref(table))
-            .await?
-            .remove(&oid);
-        let all_rows = rows_through(table, reader);
+        let access = RowAccess::read(session, publication, table, reader, key_columns).await?;
         let condition = match wanted {
             Wanted::All | Wanted::Keys(_) => "true".to_owned(),
             Wanted::Where(sql) => sql.clone(),
@@ -149,15 +148,12 @@ impl Plan {
         };
         // The line break ends a comment in the condition.
         let wanted_rows = format!(
-            "(SELECT * FROM {all_rows} WHERE ({condition}\n)) wanted WHERE ({})",
-            filter.as_deref().unwrap_or("true")
+            "(SELECT * FROM {} WHERE ({condition}\n)) wanted WHERE ({})",
+            access.all_rows, access.filter
         );
         // Without statistics, Postgres would sort all remaining rows for each chunk. A condition may have a
         // better index than the key.
         let has_condition = matches!(wanted, Wanted::Where(_));
-        if orders.len() != key.len() {
-            return Err(Failure::retriable("the key's index has just changed"));
-        }
         let order = of_key.fold(format!("{oid} {files}"), |all, it| {
             format!("{all} {}/{}/{}", it.1, it.2, it.3)
         });
@@ -169,7 +165,7 @@ impl Plan {
             resolved,
             rule_names: names,
             key_positions: key.iter().filter_map(position).collect(),
-            order: order + &String::from_iter(orders.iter().map(ColumnOrder::deviation)),
+            order: order + &String::from_iter(access.key.iter().map(KeyColumn::deviation)),
             key_types: key_types(&key, attributes),
             is_standby: basis.is_standby,
             label: table.label(),
@@ -184,24 +180,21 @@ impl Plan {
                 without_children(reader)
             ),
             is_current: format!(
-                "to_regclass({})::oid = {} AND {} = {} AND {} AND {}",
-                literal(&reader.qualified()),
-                reader.oid,
+                "{} AND {} = {} AND {}",
+                access.is_current,
                 definition(&oid.to_string()),
                 literal(&defined.text),
-                shows_all_rows(reader.oid),
                 tree.as_ref().map_or("true", |it| it.is_current.as_str())
             ),
             tree,
             ignores_siblings: matches!(wanted, Wanted::Keys(terms) if terms.ignores_siblings),
-            all_rows,
             wanted_rows,
             has_condition,
             writers: catalog
                 .json("look for the table's writers", &writers(written))
                 .await?,
             policy_check: reader.row_security.then_some(policy_check),
-            suffixes: orders.iter().map(ColumnOrder::suffix).collect(),
+            access,
             relation: Arc::new(relation),
             key,
         }))
@@ -209,15 +202,7 @@ impl Plan {
 
     /// A connection for its statements.
     pub(super) async fn connect(&self) -> Result<Connection, Failure> {
-        let mut connection = Connection::open(&self.database, Purpose::Snapshot).await?;
-        connection.buffer.disable_delay();
-        let statements = self.database.initial_statements.iter();
-        for statement in statements.chain([&self.settings]) {
-            connection
-                .query("configure the session", Doing::Anything, statement)
-                .await?;
-        }
-        Ok(connection)
+        row_access::connect(&self.database, "configure the session", &self.settings).await
     }
 
     /// The old row of a delete, which has only its key, as under the default replica identity.
@@ -234,37 +219,8 @@ impl Plan {
         format!(
             "EXISTS (SELECT FROM {} AND {})",
             self.wanted_rows,
-            self.has_key(key)
+            self.access.has_key(key)
         )
-    }
-
-    /// An SQL condition for the row that has the key of these expressions.
-    pub(super) fn has_key(&self, key: &[String]) -> String {
-        let parts = key.iter().zip(&self.suffixes);
-        let parts = Vec::from_iter(parts.map(|(part, suffix)| format!("{part}{suffix}")));
-        format!("({}) = ({})", self.key_list(""), parts.join(", "))
-    }
-
-    /// An SQL condition for the rows that have one of the `keys`.
-    pub(super) fn has_key_in(&self, keys: &[Key]) -> String {
-        let rows: Vec<String> = keys.iter().map(|key| self.literals(key)).collect();
-        let rows = rows.join("), (");
-        let key = self.key_list("");
-        if self.key.len() == 1 {
-            return format!("({key}) IN (({rows}))");
-        }
-        // Postgres would plan and test a list of composite keys as one condition for each. The first row of `VALUES`
-        // has only nulls, which give the literals the types and collations of their columns.
-        let nulls: Vec<String> = self
-            .key
-            .iter()
-            .zip(&self.suffixes)
-            .map(|(name, suffix)| {
-                let column = identifier(name);
-                format!("(SELECT {column} FROM {} LIMIT 0){suffix}", self.all_rows)
-            })
-            .collect();
-        format!("({key}) IN (VALUES ({}), ({rows}))", nulls.join(", "))
     }
 
     /// The key of one of its rows.
@@ -284,44 +240,31 @@ impl Plan {
             .eq(self.relation.columns.iter().map(layout))
     }
 
-    /// The key columns as the index compares them, each followed by `direction`.
-    fn key_list(&self, direction: &str) -> String {
-        let columns = self.key.iter().zip(&self.suffixes);
-        let columns = columns.map(|(name, suffix)| identifier(name) + suffix + direction);
-        Vec::from_iter(columns).join(", ")
-    }
-
     pub(super) fn select_last_key(&self) -> String {
-        let key = self.key_list("");
-        let order = self.key_list(" DESC");
+        let key = self.access.key_list("");
+        let order = self.access.key_list(" DESC");
         format!(
             "SELECT {key} FROM {} ORDER BY {order} LIMIT 1",
-            self.all_rows
+            self.access.all_rows
         )
     }
 
-    /// A literal without a suffix takes the type and collation of its column.
-    fn literals(&self, key: &Key) -> String {
-        let parts = key.iter().zip(&self.suffixes);
-        Vec::from_iter(parts.map(|(part, suffix)| literal(part) + suffix)).join(", ")
-    }
-
     pub(super) fn select(&self, range: &Range, limit: usize) -> String {
-        let key = self.key_list("");
+        let key = self.access.key_list("");
         let wanted = &self.wanted_rows;
         let rows = match range {
             Range::Start => wanted.clone(),
             Range::Between(after, last) => {
                 format!(
                     "{wanted} AND ({key}) > ({}) AND ({key}) <= ({})",
-                    self.literals(after),
-                    self.literals(last)
+                    self.access.literals(after),
+                    self.access.literals(last)
                 )
             }
             // Without the `OFFSET`, Postgres would read the whole index in order to avoid the sort.
             Range::Keys(keys) => format!(
                 "(SELECT * FROM {wanted} AND {} OFFSET 0) named",
-                self.has_key_in(keys)
+                self.access.has_key_in(keys)
             ),
         };
         let columns = self.relation.columns.iter().map(|it| identifier(&it.name));
@@ -396,33 +339,18 @@ pub(super) fn missing_usage(schema: &str, user: &str) -> Failure {
 
 /// A statement that makes the operators of the index visible, if it needs one. Otherwise `>` would compare
 /// a `citext` key as text, while `ORDER BY` uses its own order.
-async fn search_path(
-    session: &Session,
-    oid: Oid,
-    index: &str,
-    user: &str,
-) -> Result<String, Failure> {
-    let sql = format!(
-        "SELECT DISTINCT jsonb_build_array(nspname, has_schema_privilege(n.oid, 'USAGE')) FROM pg_index \
-         JOIN pg_class c ON c.oid = indexrelid JOIN pg_opclass o ON o.oid = ANY (indclass::oid[]) \
-         JOIN pg_namespace n ON n.oid = opcnamespace \
-         WHERE indrelid = {oid} AND relname = {} AND nspname <> ALL (current_schemas(true))",
-        literal(index)
-    );
-    let schemas: Vec<(String, bool)> = Catalog::new(session)
-        .json("look for the key's operators", &sql)
-        .await?;
-    let statements = schemas.iter().map(|(schema, is_usable)| {
-        if !is_usable {
-            return Err(missing_usage(schema, user));
+fn search_path(key: &[KeyColumn], user: &str) -> Result<String, Failure> {
+    let mut statements = String::new();
+    for column in key.iter().filter(|column| !column.has_visible_operators) {
+        if !column.may_use_operators {
+            return Err(missing_usage(&column.operator_schema, user));
         }
-        let schema = identifier(schema);
-        Ok(format!(
+        statements += &format!(
             "; SELECT set_config('search_path', concat_ws(', ', nullif(current_setting('search_path'), ''), {}), false)",
-            literal(&schema)
-        ))
-    });
-    statements.collect()
+            literal(&identifier(&column.operator_schema))
+        );
+    }
+    Ok(statements)
 }
 
 /// A transaction holds its locks until queries see it. Its oldest id is the top-level one.

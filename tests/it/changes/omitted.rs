@@ -254,6 +254,42 @@ fn a_backlog_of_many_tables_reads_each_row_about_once() {
 }
 
 #[test]
+fn a_row_is_found_with_the_collation_and_the_operators_of_its_index() {
+    const READ: &str = "select seq_tup_read + idx_tup_read from pg_stat_user_tables
+        join pg_stat_user_indexes using (relid, relname) where relname = 'pages'";
+    let mut scene = scene("omitted");
+    let name = scene.name.clone();
+    // Each column of the key alone matches 1,000 other rows.
+    scene.sql(&format!(
+        r#"create schema extensions; create extension citext schema extensions;
+         create table pages (site text not null, path extensions.citext not null, n int, note text);
+         create unique index pages_key on pages (site collate "C", path);
+         alter table pages replica identity using index pages_key, alter note set storage external;
+         insert into pages select 'a', n::text from generate_series(1, 1000) n;
+         insert into pages select n::text, 'b' from generate_series(1, 1000) n;
+         insert into pages values ('a', 'b', 0, repeat('7', 5000));
+         create publication {name} for table pages"#
+    ));
+    scene.kafka.create_topic(&topic(&scene, "pages"), 1, &[]);
+    create_slot(&mut scene);
+    scene.sql(
+        r#"update pages set n = 1 where site collate "C" = 'a' and path operator(extensions.=) 'b'"#,
+    );
+    let connector = connector(&scene)
+        .set("snapshot.mode", "no_data")
+        .set("table.include.list", "public.pages");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    assert_eq!(notes(tail(&scene, "pages").exactly(1)), "7");
+    walpost.stop();
+    // The update has read its row too.
+    let read = wait::value("the reads are counted", wait::SOON, || {
+        scene.sql(REPORT_STATISTICS);
+        scene.number(READ).filter(|rows| *rows >= 2)
+    });
+    assert!(read < 100, "{read} rows were read");
+}
+
+#[test]
 fn a_read_names_its_lock_and_ignores_the_time_zone_of_the_initial_statements() {
     let mut scene = scene("omitted");
     scene.sql(

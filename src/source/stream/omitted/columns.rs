@@ -15,17 +15,13 @@ use crate::source::row::Relation;
 /// A row of `pg_attribute`.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct CatalogColumn {
-    pub(super) name: String,
+    name: String,
     type_oid: Oid,
     type_modifier: i32,
     is_dropped: bool,
     /// The transaction that last altered it. `None` if that has created the table, or precedes all of the slot's
     /// changes.
     altered_by: Option<Xid>,
-    /// Postgres finds no operator for a domain over an enum, and cannot read an untyped literal as a composite.
-    pub(super) cast: Option<String>,
-    /// The schema of its type's `=`, which the search path may lack.
-    pub(super) operator_schema: Option<String>,
 }
 
 impl CatalogColumn {
@@ -41,15 +37,7 @@ impl CatalogColumn {
              'is_dropped', attisdropped, 'altered_by', CASE WHEN age(a.xmin) BETWEEN 0 AND coalesce((SELECT \
              age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = {slot}), 2147483647) \
              AND NOT a.xmin = (SELECT xmin FROM pg_attribute WHERE attrelid = {oid} AND attnum = -1) \
-             THEN a.xmin::text::bigint END, \
-             'cast', CASE WHEN t.typtype = 'c' OR t.typtype = 'e' AND t.oid <> atttypid THEN t.oid::regtype::text END, \
-             'operator_schema', (SELECT min(oprnamespace::regnamespace::text) FROM pg_operator WHERE oprname = '=' \
-             AND oprleft = t.oid AND oprright = t.oid AND oprnamespace = t.typnamespace \
-             AND has_schema_privilege(oprnamespace, 'USAGE'))) \
-             FROM pg_attribute a LEFT JOIN LATERAL (WITH RECURSIVE types (oid) AS (SELECT atttypid \
-             UNION SELECT typbasetype FROM types JOIN pg_type USING (oid) WHERE typtype = 'd') \
-             SELECT oid, typtype, typnamespace FROM types JOIN pg_type USING (oid) WHERE typtype <> 'd') t ON true \
-             WHERE attrelid = {oid} AND attnum > 0 ORDER BY attnum"
+             THEN a.xmin::text::bigint END) FROM pg_attribute a WHERE attrelid = {oid} AND attnum > 0 ORDER BY attnum"
         );
         Catalog::new(session)
             .json("read the table's columns", &sql)

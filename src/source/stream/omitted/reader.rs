@@ -21,11 +21,12 @@ use crate::config::{Database, SourceConnector};
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 use crate::postgres::{
-    self, Connection, Doing, LockTimeout, LockWait, Purpose, Session, exclusive_locks,
-    is_lock_conflict, is_unknown_table, sqlstate,
+    self, Connection, Doing, LockTimeout, LockWait, Session, exclusive_locks, is_lock_conflict,
+    is_unknown_table, sqlstate,
 };
-use crate::source::incremental::{Key, WalEnd, is_transient};
+use crate::source::incremental::{WalEnd, is_transient};
 use crate::source::row::Relation;
+use crate::source::row_access::{self, Key};
 use crate::source::server::synchronous;
 use crate::source::slot::replication::first;
 
@@ -278,20 +279,10 @@ impl ValueReader {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
-                let mut connection = Connection::open(&self.database, Purpose::Snapshot).await?;
-                connection.buffer.disable_delay();
-                for statement in &self.database.initial_statements {
-                    connection
-                        .query(ATTEMPT, Doing::Anything, statement)
-                        .await?;
-                }
-                // Those statements may have changed the text formats, but not the walsender's.
+                // The initial statements may change the text formats, but not the walsender's.
                 let lock_timeout = LockTimeout::Long.for_session();
                 let settings = format!("{}; {lock_timeout}; {SETTINGS}", postgres::SETTINGS);
-                connection
-                    .query(ATTEMPT, Doing::Anything, &settings)
-                    .await?;
-                connection
+                row_access::connect(&self.database, ATTEMPT, &settings).await?
             }
         };
         Ok(self.connection.insert(connection))
@@ -360,6 +351,7 @@ impl ValueReader {
                 let session = Session::open(&self.database, "values").await?;
                 match ValueStatement::prepare(&session, &self.connector, relation).await? {
                     Preparation::Statement(statement) => statement,
+                    Preparation::Outdated => return Ok(None),
                     // The catalog does not show a table that an invisible transaction has created.
                     Preparation::NoTable
                         if !commits.may_await_walpost || commits.invisible.is_empty() =>
@@ -418,6 +410,8 @@ impl ValueReader {
                 Err(failure)
             }
             Err(failure) if is_transient(&failure) || sqlstate(&failure).is_none() => Err(failure),
+            // The key's collation or type may have been renamed, which leaves the table's version as it is.
+            Err(_) if is_known => Ok(None),
             // For example, a key has an enum's former label. The server's message would quote it.
             Err(failure) => {
                 debug!(sqlstate = sqlstate(&failure), "cannot {ATTEMPT}");
