@@ -1,5 +1,8 @@
 //! Which changes of a row are certain to have a record with the topic, partition and key of its earlier records.
 //! Only such a change can replace a placeholder.
+//!
+//! That needs a key with no columns beyond the row's identity. It differs from a key with all of those columns, which
+//! `tables/comparison/obstacles` requires so that two rows have two keys.
 
 use crate::config::{
     ChangeTransform, DeleteHandling, IdentityEffect, PredicateTest, SourceConnector, TransformKind,
