@@ -17,7 +17,9 @@ use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
-use crate::source::row_access::{self, KeyColumn, RowAccess, key_of, reader_of, without_children};
+use crate::source::row_access::{
+    self, IndexColumn, RowAccess, key_of, reader_of, without_children,
+};
 use crate::source::snapshot::reject_row_security;
 use crate::source::tables::{CapturedTable, Exposure, usable_key};
 
@@ -118,7 +120,7 @@ impl Plan {
         description.is_partitioned = table.partitioned;
         let (resolved, key_columns) = tokio::try_join!(
             ResolvedTable::read_as(session, connector, &relation, description, &names),
-            KeyColumn::read(session, table, index),
+            IndexColumn::read(session, table, index),
         )?;
         let Some(key_columns) = key_columns else {
             return Ok(None);
@@ -165,7 +167,7 @@ impl Plan {
             resolved,
             rule_names: names,
             key_positions: key.iter().filter_map(position).collect(),
-            order: order + &String::from_iter(access.key.iter().map(KeyColumn::deviation)),
+            order: order + &String::from_iter(access.key.iter().map(IndexColumn::deviation)),
             key_types: key_types(&key, attributes),
             is_standby: basis.is_standby,
             label: table.label(),
@@ -339,7 +341,7 @@ pub(super) fn missing_usage(schema: &str, user: &str) -> Failure {
 
 /// A statement that makes the operators of the index visible, if it needs one. Otherwise `>` would compare
 /// a `citext` key as text, while `ORDER BY` uses its own order.
-fn search_path(key: &[KeyColumn], user: &str) -> Result<String, Failure> {
+fn search_path(key: &[IndexColumn], user: &str) -> Result<String, Failure> {
     let mut statements = String::new();
     for column in key.iter().filter(|column| !column.has_visible_operators) {
         if !column.may_use_operators {

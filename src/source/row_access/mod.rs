@@ -3,9 +3,9 @@
 //! Each reader has its own lock statement, check of privileges and version of the table. A snapshot must notice a
 //! rewrite, and the reader of omitted values a column that has replaced another of the same name and type.
 
-mod key_column;
+mod index_column;
 
-pub(crate) use key_column::KeyColumn;
+pub(crate) use index_column::IndexColumn;
 
 use crate::common::error::Failure;
 use crate::config::Database;
@@ -24,7 +24,7 @@ pub(crate) struct RowAccess {
     pub(crate) filter: String,
     /// An SQL expression: whether the name in `all_rows` still means that table, and no policy hides a row of it.
     pub(crate) is_current: String,
-    pub(crate) key: Vec<KeyColumn>,
+    pub(crate) key: Vec<IndexColumn>,
 }
 
 impl RowAccess {
@@ -34,7 +34,7 @@ impl RowAccess {
         publication: &Publication,
         table: &Table,
         reader: &Table,
-        key: Vec<KeyColumn>,
+        key: Vec<IndexColumn>,
     ) -> Result<Self, Failure> {
         let filter = Catalog::new(session)
             .row_filters_within(LockWait::brief(), publication, std::slice::from_ref(table))

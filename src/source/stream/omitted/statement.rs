@@ -12,7 +12,7 @@ use crate::postgres::row::Tuple;
 use crate::postgres::{Session, identifier, literal};
 use crate::source::catalog::{Catalog, Key as UniqueIndex, Table};
 use crate::source::row::Relation;
-use crate::source::row_access::{Key, KeyColumn, RowAccess, key_of, reader_of};
+use crate::source::row_access::{IndexColumn, Key, RowAccess, key_of, reader_of};
 use crate::source::snapshot::reject_row_security;
 
 const OTHER_REMEDY: &str = "Postgres omits a large value that an update leaves unchanged, so walpost reads it from \
@@ -83,7 +83,7 @@ impl ValueStatement {
         let Some(key) = positions_in(relation, index) else {
             return Ok(Preparation::Unreadable);
         };
-        let Some(mut key_columns) = KeyColumn::read(session, indexed, index).await? else {
+        let Some(mut key_columns) = IndexColumn::read(session, indexed, index).await? else {
             return Ok(Preparation::Outdated);
         };
         for column in &mut key_columns {

@@ -40,7 +40,7 @@ const COLUMNS: &str = "WITH RECURSIVE parts AS (SELECT number, attname, atttypid
 
 /// How the index compares one column.
 #[derive(Deserialize)]
-pub(crate) struct KeyColumn {
+pub(crate) struct IndexColumn {
     pub(crate) name: String,
     /// Postgres finds no operator for a domain over an enum, and cannot read an untyped literal as a composite.
     base_type: Option<String>,
@@ -60,7 +60,7 @@ pub(crate) struct KeyColumn {
     pub(crate) has_usual_equality: bool,
 }
 
-impl KeyColumn {
+impl IndexColumn {
     /// `None` if the `table` or its `index` has been dropped, renamed or replaced since it was read.
     pub(crate) async fn read(
         session: &Session,
