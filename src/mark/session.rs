@@ -20,10 +20,9 @@ use super::tables::{
 };
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
-use crate::common::xid::Xid;
 use crate::config::{SourceConnector, Statement};
-use crate::postgres::{LockTimeout, LockWait, Prepared, Session, WRITE, is_lock_conflict, number};
-use crate::source::{ComparedTable, Server};
+use crate::postgres::{LockTimeout, LockWait, Prepared, Session, WRITE, is_lock_conflict};
+use crate::source::{ComparedTable, Server, Visibility};
 
 const ATTEMPT: &str = "run mark.sent.statement";
 
@@ -59,7 +58,7 @@ pub(super) struct MarkSession {
     under_policies: Option<String>,
     pub(super) server_start_ms: i64,
     pub(super) opened: Instant,
-    snapshot: Option<(Instant, XidSnapshot)>,
+    snapshot: Option<(Instant, Visibility)>,
     verified: Option<Instant>,
 }
 
@@ -150,16 +149,16 @@ impl MarkSession {
     /// Removes and returns the ids of rows that this session cannot see yet. Postgres streams a commit
     /// before it is visible, for as long as the commit waits for a synchronous standby.
     pub(super) async fn take_invisible(&mut self, ids: &mut Ids) -> Result<Ids, Failure> {
-        let sees_all = |snapshot: &XidSnapshot| ids.iter().all(|(xid, _)| snapshot.sees(xid));
+        let sees = |snapshot: &Visibility, xid| xid == Ids::VISIBLE || !snapshot.hides(xid);
         if let Some((taken, snapshot)) = &self.snapshot
             && taken.elapsed() < SNAPSHOT_LIFETIME
-            && sees_all(snapshot)
+            && ids.iter().all(|(xid, _)| sees(snapshot, xid))
         {
             return Ok(Ids::default());
         }
-        let snapshot = XidSnapshot::take(&self.session).await?;
+        let snapshot = Visibility::read(&self.session).await?;
         let invisible;
-        (*ids, invisible) = ids.iter().partition(|(xid, _)| snapshot.sees(*xid));
+        (*ids, invisible) = ids.iter().partition(|(xid, _)| sees(&snapshot, *xid));
         self.snapshot = Some((Instant::now(), snapshot));
         Ok(invisible)
     }
@@ -228,50 +227,4 @@ async fn prepare_and_try(
         ));
     }
     Ok(statement)
-}
-
-/// Which committed transactions a new statement sees, at least.
-struct XidSnapshot {
-    xmax: Xid,
-    in_progress: Vec<Xid>,
-}
-
-impl XidSnapshot {
-    async fn take(session: &Session) -> Result<Self, Failure> {
-        const ATTEMPT: &str = "read the visible transactions";
-        let sql = "SELECT pg_snapshot_xmax(s)::xid, x::xid \
-                   FROM pg_current_snapshot() s LEFT JOIN pg_snapshot_xip(s) x ON true";
-        let mut snapshot = Self {
-            xmax: Xid::INVALID,
-            in_progress: Vec::new(),
-        };
-        for row in session.rows(ATTEMPT, sql).await? {
-            snapshot.xmax = number(ATTEMPT, row.get(0).unwrap_or_default())?;
-            let xid = row.get(1).map(|text| number::<Xid>(ATTEMPT, text));
-            snapshot.in_progress.extend(xid.transpose()?);
-        }
-        Ok(snapshot)
-    }
-
-    fn sees(&self, xid: Xid) -> bool {
-        xid == Ids::VISIBLE || (xid.precedes(self.xmax) && !self.in_progress.contains(&xid))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn visibility_holds_across_a_wraparound() {
-        let snapshot = XidSnapshot {
-            xmax: Xid::new(5),
-            in_progress: vec![Xid::new(u32::MAX - 1)],
-        };
-        let xids = [u32::MAX - 1, u32::MAX, 4, 5, 6].map(Xid::new);
-        assert_eq!(
-            xids.map(|xid| snapshot.sees(xid)),
-            [false, true, true, false, false]
-        );
-    }
 }

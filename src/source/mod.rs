@@ -79,6 +79,7 @@ pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
 pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;
+pub(crate) use server::visibility::Visibility;
 pub(crate) use session_factory::SessionFactory;
 pub(crate) use slot::ReplicationSlot;
 pub(crate) use slot::holder::{SlotHolder, UNIDENTIFIED_HOLDER};

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::Plan;
-use super::visibility::{Visibility, XidVisibility};
 use super::wal_end::{WAL_END, WalEnd};
 use super::{Chunk, Extent, Key, LatestKeys, Range, key_of};
 use crate::common::error::{Class, Failure};
@@ -23,6 +22,7 @@ use crate::postgres::row::{OwnedTuple, Span, Tuple};
 use crate::postgres::{
     Connection, Doing, TextRow, condition_failure, is_unknown_table, number, sqlstate,
 };
+use crate::source::server::visibility::{Visibility, XidVisibility};
 use crate::source::slot::replication::first;
 
 /// A chunk ends with the row that reaches this size.
@@ -143,8 +143,7 @@ impl ChunkConnection {
             if first(&rows, 2) != Some("t") || end.is_none() != plan.is_standby {
                 return Ok(None);
             }
-            let visibility = Visibility::parse(snapshot, plan.is_standby)
-                .ok_or_else(|| Failure::internal("the server has printed an invalid snapshot"))?;
+            let visibility = Visibility::parse(snapshot, plan.is_standby, false)?;
             let Some(hidden) = must_see
                 .iter()
                 .find(|xid| visibility.of(**xid) != XidVisibility::Visible)

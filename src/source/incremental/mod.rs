@@ -30,7 +30,7 @@ mod reader;
 mod scan;
 mod spelling;
 mod statistics;
-mod visibility;
+mod streamed_xids;
 mod wal_end;
 mod window;
 
@@ -44,7 +44,7 @@ pub(crate) use reader::{Answer, ChunkReader, Command};
 pub(crate) use scan::{Publishable, Scan};
 pub(crate) use spelling::{KeySpeller, Spelling};
 pub(crate) use statistics::await_statistics;
-pub(crate) use visibility::StreamedXids;
+pub(crate) use streamed_xids::StreamedXids;
 pub(crate) use wal_end::WalEnd;
 pub(crate) use window::{RowChange, Window};
 
@@ -52,12 +52,12 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use super::Visibility;
 use crate::common::lsn::Lsn;
 use crate::common::table::Oid;
 use crate::config::syntax::key_list::KeyTerms;
 use crate::postgres::row::OwnedTuple;
 use crate::source::row_access::key_of;
-use visibility::Visibility;
 
 /// The rows of a table that a snapshot publishes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

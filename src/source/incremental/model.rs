@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, Range, RowChange, Scan, Window};
 use crate::common::lsn::Lsn;
-use crate::common::xid::Xid;
+use crate::common::xid::{FullXid, Xid};
 use crate::postgres::row::{Cell, OwnedTuple};
+use crate::source::Visibility;
 
 const KEYS: u32 = 24;
 
@@ -207,14 +207,15 @@ impl World {
         }
         Visibility {
             xmin: running.iter().copied().max_by_key(age).unwrap_or(xmax),
-            xmax,
+            xmax: FullXid::new(xmax.as_u32().into()),
             running: (!self.is_standby).then_some(running),
+            may_await_walpost: false,
         }
     }
 
     fn read(&self, range: &Range, must_see: usize, limit: usize) -> Option<Chunk> {
         let visibility = self.visibility();
-        let is_hidden = |it: &Commit| visibility.of(it.xid) == XidVisibility::Invisible;
+        let is_hidden = |it: &Commit| visibility.hides(it.xid);
         if self.omit != Omit::EarlierTransactions && self.log[..must_see].iter().any(is_hidden) {
             return None;
         }

@@ -4,12 +4,12 @@
 //! later change that the chunk may not have seen is applied to it. So no row is dropped for an update with
 //! a TOAST placeholder, and a row that is updated all the time needs no second read.
 
-use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, key_of};
 use crate::common::lsn::Lsn;
 use crate::common::record::FastMap;
 use crate::common::xid::Xid;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
+use crate::source::server::visibility::{Visibility, XidVisibility};
 
 /// A window that has taken this many bytes of changes gives up, and its rows are read again.
 const MAX_BYTES: usize = 16 << 20;

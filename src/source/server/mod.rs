@@ -3,6 +3,7 @@
 mod identity;
 mod service;
 pub(super) mod synchronous;
+pub(super) mod visibility;
 
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;

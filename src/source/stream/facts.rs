@@ -21,10 +21,9 @@ use crate::common::log::{LogCode, warn};
 use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::postgres::Session;
-use crate::source::PublishedUpdates;
 use crate::source::pgoutput::TypeName;
 use crate::source::row::Relation;
-use crate::source::server::synchronous;
+use crate::source::{PublishedUpdates, Visibility};
 
 const ATTEMPT: &str = "check whether a commit is visible";
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +87,8 @@ impl StreamFacts {
         relation: &Relation,
     ) -> Result<bool, Failure> {
         while let Some(xid) = self.unseen_transaction() {
-            if session.row(ATTEMPT, &is_visible(xid)).await?.get(0) == Some("t") {
+            let visibility = Visibility::read(session).await?;
+            if !visibility.hides(xid) {
                 self.0.lock().visible = Some(xid);
                 break;
             }
@@ -96,7 +96,7 @@ impl StreamFacts {
             if row.get(0) == Some("f") {
                 break;
             }
-            if row.get(1) == Some("t") || Instant::now() >= self.deadline(xid) {
+            if visibility.may_await_walpost || Instant::now() >= self.deadline(xid) {
                 self.note_premature(xid, relation);
                 return Ok(false);
             }
@@ -138,24 +138,14 @@ impl StreamFacts {
     }
 }
 
-/// The stream's id lacks the epoch, so this takes the id that is nearest to the snapshot's xmax.
-fn is_visible(xid: Xid) -> String {
-    format!(
-        "SELECT txid_visible_in_snapshot(xmax + ({xid} - xmax)::bit(32)::int, snapshot) \
-         FROM txid_current_snapshot() snapshot, txid_snapshot_xmax(snapshot) xmax"
-    )
-}
-
-/// A query for whether an invisible transaction may have altered the table, and whether walpost is a
-/// synchronous standby. A transaction keeps its locks until it is visible. `ALTER DOMAIN` locks no table,
-/// but marks the row that it replaces.
+/// A query for whether an invisible transaction may have altered the table. A transaction keeps its locks until it
+/// is visible. `ALTER DOMAIN` locks no table, but marks the row that it replaces.
 fn alters(xid: Xid, oid: Oid) -> String {
     format!(
         "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
          SELECT EXISTS (SELECT FROM locks held JOIN locks own USING (virtualtransaction) \
          WHERE own.transactionid = '{xid}'::xid AND held.relation = {oid} \
          AND held.mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')) \
-         OR EXISTS (SELECT FROM pg_type WHERE typtype = 'd' AND age(xmax) <= age('{xid}'::xid)), {}",
-        synchronous::MATCHES
+         OR EXISTS (SELECT FROM pg_type WHERE typtype = 'd' AND age(xmax) <= age('{xid}'::xid))"
     )
 }

@@ -24,10 +24,10 @@ use crate::postgres::{
     self, Connection, Doing, LockTimeout, LockWait, Session, exclusive_locks, is_lock_conflict,
     is_unknown_table, sqlstate,
 };
+use crate::source::Visibility;
 use crate::source::incremental::{WalEnd, is_transient};
 use crate::source::row::Relation;
 use crate::source::row_access::{self, Key};
-use crate::source::server::synchronous;
 use crate::source::slot::replication::first;
 
 const ATTEMPT: &str = "read the large values that an update omits";
@@ -158,13 +158,6 @@ pub(super) struct ValueReader {
     lock_wait: Option<LockWait>,
 }
 
-/// What queries see of the updates' transactions.
-struct Commits {
-    invisible: Vec<Xid>,
-    /// walpost may be a synchronous standby, so a commit may be waiting for it.
-    may_await_walpost: bool,
-}
-
 /// The keys and columns that answer the first updates of a list.
 struct Batch {
     /// For each of those updates, its key if it can be read.
@@ -221,9 +214,7 @@ impl ValueReader {
         let commits = self.wait_for_commit(updates).await?;
         let mut readable = updates;
         if !commits.may_await_walpost
-            && let Some(end) = updates
-                .iter()
-                .position(|update| commits.invisible.contains(&update.xid))
+            && let Some(end) = updates.iter().position(|update| commits.hides(update.xid))
         {
             readable = &updates[..end];
         }
@@ -288,8 +279,11 @@ impl ValueReader {
         Ok(self.connection.insert(connection))
     }
 
-    async fn wait_for_commit(&mut self, updates: &[IncompleteUpdate]) -> Result<Commits, Failure> {
-        let sql = invisible_commits(updates);
+    async fn wait_for_commit(
+        &mut self,
+        updates: &[IncompleteUpdate],
+    ) -> Result<Visibility, Failure> {
+        let sql = Visibility::query();
         let awaited = updates.first().map_or(Xid::INVALID, |update| update.xid);
         let began = Instant::now();
         let mut has_warned = false;
@@ -305,18 +299,10 @@ impl ValueReader {
                 }
                 Err(failure) => return Err(failure),
             };
-            let mut commits = Commits {
-                invisible: Vec::new(),
-                may_await_walpost: false,
-            };
-            for row in &rows {
-                if let [xid, is_standby] = row.as_slice() {
-                    let xid: Option<u32> = xid.as_deref().and_then(|xid| xid.parse().ok());
-                    commits.invisible.extend(xid.map(Xid::new));
-                    commits.may_await_walpost = is_standby.as_deref() == Some("t");
-                }
-            }
-            if commits.may_await_walpost || !commits.invisible.contains(&awaited) {
+            let snapshot = first(&rows, 0).unwrap_or_default();
+            let [is_standby, may_await_walpost] = [1, 2].map(|at| first(&rows, at) == Some("t"));
+            let commits = Visibility::parse(snapshot, is_standby, may_await_walpost)?;
+            if commits.may_await_walpost || !commits.hides(awaited) {
                 return Ok(commits);
             }
             if !has_warned && began.elapsed() > LONG_WAIT {
@@ -337,7 +323,7 @@ impl ValueReader {
         &mut self,
         relation: &Arc<Relation>,
         updates: &[IncompleteUpdate],
-        commits: &Commits,
+        commits: &Visibility,
         room: usize,
     ) -> Result<Option<Answers>, Failure> {
         let oid = relation.oid;
@@ -354,7 +340,8 @@ impl ValueReader {
                     Preparation::Outdated => return Ok(None),
                     // The catalog does not show a table that an invisible transaction has created.
                     Preparation::NoTable
-                        if !commits.may_await_walpost || commits.invisible.is_empty() =>
+                        if !commits.may_await_walpost
+                            || !updates.iter().any(|update| commits.hides(update.xid)) =>
                     {
                         return Ok(Some(Answers::without_rows(updates, || Answer::Gone)));
                     }
@@ -510,7 +497,7 @@ impl Batch {
         statement: &ValueStatement,
         updates: &[IncompleteUpdate],
         rows: Vec<OwnedTuple>,
-        commits: &Commits,
+        commits: &Visibility,
     ) -> HashMap<u64, Answer> {
         // `None` for a key that several partitions have.
         let mut by_key: HashMap<Key, Option<Arc<OwnedTuple>>> = HashMap::new();
@@ -522,7 +509,7 @@ impl Batch {
         }
         let mut answers = HashMap::new();
         for (update, key) in updates.iter().zip(&self.keys) {
-            let is_visible = !commits.invisible.contains(&update.xid);
+            let is_visible = !commits.hides(update.xid);
             let answer = match key.as_ref().map(|key| by_key.get(key)) {
                 Some(Some(Some(row))) => {
                     let values = RowValues {
@@ -548,21 +535,4 @@ impl Batch {
         }
         answers
     }
-}
-
-/// A query with a row for each transaction that is not visible, and with one more. The last column says whether
-/// walpost is a synchronous standby. The stream's ids lack the epoch, so this takes those nearest to xmax.
-fn invisible_commits(updates: &[IncompleteUpdate]) -> String {
-    let mut xids: Vec<String> = updates
-        .iter()
-        .map(|update| update.xid.to_string())
-        .collect();
-    xids.dedup();
-    format!(
-        "SELECT id, {} FROM txid_current_snapshot() snapshot, txid_snapshot_xmax(snapshot) xmax, \
-         unnest('{{NULL,{}}}'::bigint[]) id \
-         WHERE id IS NULL OR NOT txid_visible_in_snapshot(xmax + (id - xmax)::bit(32)::int, snapshot)",
-        synchronous::MATCHES,
-        xids.join(",")
-    )
 }

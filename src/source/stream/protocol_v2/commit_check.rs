@@ -27,11 +27,10 @@ use tokio::time::{Instant, sleep};
 use super::Fallback;
 use crate::common::error::Failure;
 use crate::common::table::Oid;
-use crate::common::xid::Xid;
+use crate::common::xid::{FullXid, Xid};
 use crate::postgres::Session;
 use crate::source::catalog::changes::is_unchanged;
-use crate::source::server::synchronous;
-use crate::source::{Catalog, StartOptions};
+use crate::source::{Catalog, StartOptions, Visibility};
 
 const ATTEMPT: &str = "check a streamed commit";
 
@@ -62,54 +61,32 @@ impl CommitCheck {
         options: &StartOptions,
         version: u32,
     ) -> Result<Option<Fallback>, Failure> {
-        let sql = format!(
-            "SELECT pg_visible_in_snapshot({}, pg_current_snapshot()), \
-             NOT EXISTS (SELECT FROM unnest({}::bigint[]) xid \
-               WHERE pg_xact_status({}) IS DISTINCT FROM 'committed'), {}",
-            with_epoch(&self.xid.to_string()),
-            array(&self.subxids),
-            with_epoch("xid"),
-            synchronous::MATCHES
-        );
         let deadline = Instant::now() + VISIBILITY_TIMEOUT;
-        while Instant::now() < deadline {
-            let row = session.row(ATTEMPT, &sql).await?;
-            let [is_visible, is_complete, waits_for_us] =
-                [0, 1, 2].map(|column| row.get(column) == Some("t"));
-            match () {
-                () if !is_visible && waits_for_us => break,
-                () if !is_visible => sleep(VISIBILITY_POLL).await,
-                () if !is_complete => return Ok(Some(Fallback::UnconfirmedSubtransaction)),
-                () => {
-                    let has_same_catalog = self.has_same_catalog(session, options, version).await?;
-                    return Ok((!has_same_catalog).then_some(Fallback::CatalogChanged));
-                }
+        let mut snapshot = Visibility::read(session).await?;
+        while snapshot.hides(self.xid) {
+            if snapshot.may_await_walpost || Instant::now() >= deadline {
+                return Ok(Some(Fallback::UncheckedCommit));
             }
+            sleep(VISIBILITY_POLL).await;
+            snapshot = Visibility::read(session).await?;
         }
-        Ok(Some(Fallback::UncheckedCommit))
-    }
-
-    async fn has_same_catalog(
-        &self,
-        session: &Session,
-        options: &StartOptions,
-        version: u32,
-    ) -> Result<bool, Failure> {
+        // Read after the snapshot, because the states are final only once the commit is visible.
+        if !holds(session, &all_committed(&self.subxids, snapshot.xmax)).await? {
+            return Ok(Some(Fallback::UnconfirmedSubtransaction));
+        }
+        let xid = self.xid.widen_near(snapshot.xmax);
         let mut tables = self.tables.clone();
         // A discarded table may have been streamed under an old name or parent. That takes a rollback,
         // because the transaction's own DDL locks out the writers that could refill the caches.
-        if !self.other_tables.is_empty()
-            && !holds(session, &nothing_aborted_since(self.xid)).await?
-        {
+        if !self.other_tables.is_empty() && !holds(session, &nothing_aborted_since(xid)).await? {
             tables.extend(&self.other_tables);
         }
         // In this order, a row that is deleted between the two queries is seen by both.
-        Ok(
-            holds(session, &is_unchanged(&tables, options, version)).await?
-                && !Catalog::new(session)
-                    .may_have_lost_members(&options.publication, version)
-                    .await?,
-        )
+        let has_same_catalog = holds(session, &is_unchanged(&tables, options, version)).await?
+            && !Catalog::new(session)
+                .may_have_lost_members(&options.publication, version)
+                .await?;
+        Ok((!has_same_catalog).then_some(Fallback::CatalogChanged))
     }
 }
 
@@ -120,26 +97,25 @@ async fn holds(session: &Session, query: &str) -> Result<bool, Failure> {
 }
 
 /// A query for whether no later transaction id has aborted, and so no subtransaction of `xid`.
-fn nothing_aborted_since(xid: Xid) -> String {
+fn nothing_aborted_since(xid: FullXid) -> String {
     format!(
         "SELECT CASE WHEN high - low <= {MAX_CHECKED_XIDS} THEN NOT EXISTS ( \
            SELECT FROM (SELECT generate_series(low, high - 1)) later (xid) \
            WHERE coalesce(pg_xact_status(xid::text::xid8), 'aborted') = 'aborted') END \
-         FROM CAST({}::text AS bigint) low, \
-           CAST(pg_snapshot_xmax(pg_current_snapshot())::text AS bigint) high",
-        with_epoch(&xid.to_string())
+         FROM CAST({xid} AS bigint) low, \
+           CAST(pg_snapshot_xmax(pg_current_snapshot())::text AS bigint) high"
     )
 }
 
-/// The 64-bit transaction id that is nearest to the snapshot's xmax, in SQL.
-fn with_epoch(xid: &str) -> String {
+/// A query for whether each of these transactions, which are near `xmax`, has committed.
+fn all_committed(xids: &[Xid], xmax: FullXid) -> String {
+    let ids: Vec<String> = xids
+        .iter()
+        .map(|xid| xid.widen_near(xmax).to_string())
+        .collect();
     format!(
-        "(SELECT (xmax + ({xid} - xmax)::bit(32)::int)::text::xid8 \
-         FROM CAST(pg_snapshot_xmax(pg_current_snapshot())::text AS bigint) xmax)"
+        "NOT EXISTS (SELECT FROM unnest('{{{}}}'::xid8[]) xid \
+         WHERE pg_xact_status(xid) IS DISTINCT FROM 'committed')",
+        ids.join(",")
     )
-}
-
-fn array(xids: &[Xid]) -> String {
-    let numbers: Vec<String> = xids.iter().map(Xid::to_string).collect();
-    format!("'{{{}}}'", numbers.join(","))
 }

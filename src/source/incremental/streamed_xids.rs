@@ -1,60 +1,11 @@
-//! Which streamed transactions a query has seen.
-//!
-//! Postgres streams a commit as soon as it is flushed, but queries see it only later: with a synchronous
-//! standby, once that has confirmed it. All ids have the stream's 32 bits, and are those of top-level
-//! transactions.
+//! Which transactions the stream has shown. All ids have its 32 bits, and are those of top-level transactions.
 
 use std::collections::VecDeque;
 
-use crate::common::xid::{FullXid, Xid};
+use crate::common::xid::Xid;
 
 /// How many streamed transactions are remembered.
 const REMEMBERED: usize = 16_384;
-
-/// Whether a snapshot sees a committed transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum XidVisibility {
-    Visible,
-    Invisible,
-    Unknown,
-}
-
-/// The snapshot of a transaction.
-#[derive(Debug, Clone)]
-pub(super) struct Visibility {
-    pub(super) xmin: Xid,
-    pub(super) xmax: Xid,
-    /// `None` on a standby, which prints its snapshots without the running transactions.
-    pub(super) running: Option<Vec<Xid>>,
-}
-
-impl Visibility {
-    /// Parses `xmin:xmax:xip,…`.
-    pub(super) fn parse(text: &str, is_standby: bool) -> Option<Self> {
-        let xid = |text: &str| text.parse().ok().map(FullXid::without_epoch);
-        let mut parts = text.split(':');
-        let xmin = xid(parts.next()?)?;
-        let xmax = xid(parts.next()?)?;
-        let running = parts.next()?.split_terminator(',').map(xid);
-        let running = (!is_standby).then_some(running.collect::<Option<_>>()?);
-        Some(Self {
-            xmin,
-            xmax,
-            running,
-        })
-    }
-
-    /// For a transaction that has committed by now.
-    pub(super) fn of(&self, xid: Xid) -> XidVisibility {
-        match &self.running {
-            _ if xid.precedes(self.xmin) => XidVisibility::Visible,
-            _ if !xid.precedes(self.xmax) => XidVisibility::Invisible,
-            Some(running) if running.contains(&xid) => XidVisibility::Invisible,
-            Some(_) => XidVisibility::Visible,
-            None => XidVisibility::Unknown,
-        }
-    }
-}
 
 /// The latest transactions of the stream, numbered in order.
 #[derive(Debug, Default)]
@@ -112,27 +63,7 @@ impl StreamedXids {
 
 #[cfg(test)]
 mod tests {
-    use super::XidVisibility::{Invisible, Unknown, Visible};
     use super::*;
-
-    #[test]
-    fn a_snapshot_of_a_later_epoch_is_compared_with_32_bits() {
-        let wrap = 3_u64 << 32;
-        let text = format!("{}:{}:{},{}", wrap - 5, wrap + 9, wrap - 5, wrap + 4);
-        let xids = [u32::MAX - 5, u32::MAX - 4, u32::MAX, 4, 8, 9].map(Xid::new);
-        let visibilities =
-            |is_standby| xids.map(|it| Visibility::parse(&text, is_standby).unwrap().of(it));
-        assert_eq!(
-            visibilities(false),
-            [Visible, Invisible, Visible, Invisible, Visible, Invisible]
-        );
-        assert_eq!(
-            visibilities(true),
-            [Visible, Unknown, Unknown, Unknown, Unknown, Invisible]
-        );
-        assert!(Visibility::parse("7:7:", false).is_some());
-        assert!(Visibility::parse("7:7", false).is_none());
-    }
 
     #[test]
     fn a_forgotten_transaction_is_never_taken_for_one_that_is_ahead() {
