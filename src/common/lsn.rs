@@ -7,6 +7,8 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
+use serde::de::{Deserialize, Deserializer, Error};
+
 /// A byte position in the write-ahead log. Never zero: "no position" is `Option<Lsn>`.
 ///
 /// Prints as Postgres does, `X/Y` in upper-case hexadecimal.
@@ -68,6 +70,14 @@ impl FromStr for Lsn {
         let (high, low) = text.split_once('/').ok_or(ParseLsnError)?;
         let raw = half(high).ok_or(ParseLsnError)? << 32 | half(low).ok_or(ParseLsnError)?;
         Lsn::new(raw).ok_or(ParseLsnError)
+    }
+}
+
+impl<'de> Deserialize<'de> for Lsn {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(D::Error::custom)
     }
 }
 

@@ -77,12 +77,8 @@ pub(super) async fn compare_publications(
          JOIN pg_publication ON substring(query FROM $$publication_names\"? +'([^']*)'$$) \
          IN (pubname, '\"' || pubname || '\"') WHERE slot_name = {slot}"
     );
-    let rows = session.rows(ATTEMPT, &sql).await?;
-    let Some(live) = rows
-        .first()
-        .and_then(|row| row.get(0))
-        .filter(|live| live != ours)
-    else {
+    let names: Vec<String> = session.rows(ATTEMPT, &sql).await?;
+    let Some(live) = names.first().filter(|live| *live != ours) else {
         return Ok(());
     };
     let catalog = Catalog::new(session);
@@ -147,6 +143,6 @@ pub(super) async fn positions(
          LEFT JOIN pg_stat_replication ON pid = active_pid WHERE slot_name = {}",
         literal(&connector.slot.name)
     );
-    let rows = session.rows(ATTEMPT, &sql).await?;
-    Ok([0, 1].map(|column| rows.first()?.get(column)?.parse().ok()))
+    let positions = session.query(ATTEMPT, &sql).await?.optional_row()?;
+    Ok(positions.unwrap_or([None, None]))
 }

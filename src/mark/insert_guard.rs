@@ -23,7 +23,7 @@ pub(super) struct InsertGuard {
 impl InsertGuard {
     pub(super) async fn new(session: &Session, tables: &[ComparedTable]) -> Result<Self, Failure> {
         const ATTEMPT: &str = "count the inserts into the outbox";
-        if session.row(ATTEMPT, "SHOW track_counts").await?.get(0) != Some("on") {
+        if session.row::<String>(ATTEMPT, "SHOW track_counts").await? != "on" {
             return Err(Failure::config(
                 "mark.sent.statement needs track_counts = on, to verify that it inserts no event",
             ));
@@ -34,12 +34,11 @@ impl InsertGuard {
             "SELECT ARRAY({relations} EXCEPT SELECT unnest({}))",
             oid_array(tables.iter().flat_map(ComparedTable::published_members))
         );
-        let unpublished = session.row(ATTEMPT, &sql).await?;
+        let unpublished: String = session.row(ATTEMPT, &sql).await?;
         // The counters can include earlier transactions of the session.
         let inserted = format!(
             "SELECT coalesce(sum(pg_stat_get_xact_tuples_inserted(oid)), 0)::text \
-             FROM ({relations}) r WHERE oid <> ALL ('{}')",
-            unpublished.get(0).unwrap_or("{}")
+             FROM ({relations}) r WHERE oid <> ALL ('{unpublished}')"
         );
         let guard = Self {
             before: format!("SELECT set_config('walpost.inserted', ({inserted}), true)"),

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::sleep;
 use tracing::info;
@@ -141,12 +142,10 @@ async fn age_seconds(session: &Session, table: &ComparedTable) -> Result<u64, Fa
             table.source()
         );
         let explain = format!("{setting}; EXPLAIN (FORMAT JSON) {query}");
-        let row = session.row(ATTEMPT, &explain).await?;
-        let plan = serde_json::from_str::<Value>(row.get(0).unwrap_or_default());
+        let plan: String = session.row(ATTEMPT, &explain).await?;
+        let plan = serde_json::from_str::<Value>(&plan);
         if plan.is_ok_and(|plan| skips_sent_rows(&plan[0]["Plan"], &indexes, &markers)) {
-            return session
-                .number(ATTEMPT, &format!("{setting}; {query}"))
-                .await;
+            return session.row(ATTEMPT, &format!("{setting}; {query}")).await;
         }
     }
     Err(Failure::config(format!(
@@ -156,37 +155,31 @@ async fn age_seconds(session: &Session, table: &ComparedTable) -> Result<u64, Fa
     )))
 }
 
+#[derive(Deserialize)]
 struct Index {
     name: String,
-    first_key: String,
-    /// Empty unless the index is partial.
-    predicate: String,
+    /// `None` if the index has just been dropped.
+    first_key: Option<String>,
+    predicate: Option<String>,
 }
 
 impl Index {
     /// The indexes of the table, and of its partitions and children.
     async fn read_all(session: &Session, table: &ComparedTable) -> Result<Vec<Self>, Failure> {
         let sql = format!(
-            "SELECT relname, pg_get_indexdef(indexrelid, 1, true), pg_get_expr(indpred, indrelid) \
+            "SELECT relname AS name, pg_get_indexdef(indexrelid, 1, true) AS first_key, \
+             pg_get_expr(indpred, indrelid) AS predicate \
              FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE indrelid IN (SELECT oid FROM ({}) tree)",
             with_descendants(std::slice::from_ref(table))
         );
-        let rows = session.rows(ATTEMPT, &sql).await?;
-        let indexes = rows.iter().map(|row| {
-            let text = |column: usize| row.get(column).unwrap_or_default().to_owned();
-            Self {
-                name: text(0),
-                first_key: text(1),
-                predicate: text(2),
-            }
-        });
-        Ok(indexes.collect())
+        session.rows(ATTEMPT, &sql).await
     }
 
     /// Whether `column` limits the entries that a scan with this index condition reads.
     fn is_limited_by(&self, column: &str, condition: &str) -> bool {
-        mentions(&self.predicate, column)
-            || (mentions(&self.first_key, column) && mentions(condition, column))
+        let has_column = |sql: Option<&str>| sql.is_some_and(|sql| mentions(sql, column));
+        has_column(self.predicate.as_deref())
+            || (has_column(self.first_key.as_deref()) && mentions(condition, column))
     }
 }
 
@@ -225,8 +218,8 @@ mod tests {
         ]
         .map(|(name, first_key, predicate)| Index {
             name: name.to_owned(),
-            first_key: first_key.to_owned(),
-            predicate: predicate.to_owned(),
+            first_key: Some(first_key.to_owned()),
+            predicate: Some(predicate.to_owned()),
         });
         let scan =
             |index: &str, condition: &str| json!({"Index Name": index, "Index Cond": condition});

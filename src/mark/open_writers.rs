@@ -66,13 +66,10 @@ impl OpenWriters {
     }
 
     async fn current(&self) -> Result<HashSet<String>, Failure> {
-        let rows = self
+        let ids = self
             .session
             .rows("list the outbox's open writers", &self.query)
             .await?;
-        Ok(rows
-            .iter()
-            .filter_map(|row| row.get(0).map(str::to_owned))
-            .collect())
+        Ok(ids.into_iter().collect())
     }
 }

@@ -55,7 +55,7 @@ pub(super) async fn verify_policies(
         oid_array(oids)
     );
     let secured: Vec<SecuredTable> = Catalog::new(session)
-        .json("read the outbox's row-level security", &sql)
+        .rows("read the outbox's row-level security", &sql)
         .await?;
     let Some(table) = secured.iter().find(|table| !table.allows_all) else {
         return Ok(!secured.is_empty());

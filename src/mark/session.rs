@@ -221,7 +221,7 @@ async fn prepare_and_try(
     verify_locked_by_statement(session, tables).await?;
     // A statement that calls a function returns a row without changing any.
     let sql = "SELECT pg_current_xact_id_if_assigned() IS NOT NULL; ROLLBACK";
-    if session.row(ATTEMPT, sql).await?.get(0) == Some("t") && rows > 0 {
+    if session.row::<bool>(ATTEMPT, sql).await? && rows > 0 {
         return Err(Failure::config(
             "mark.sent.statement changes rows whose ids are not in :ids; correct its WHERE clause",
         ));

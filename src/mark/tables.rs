@@ -113,10 +113,9 @@ async fn has_partition_expression(session: &Session, table: &Table) -> Result<bo
         "SELECT FROM pg_partitioned_table WHERE partexprs IS NOT NULL AND partrelid = ANY ({})",
         oid_array(table.with_partitions().map(|part| part.oid))
     );
-    let rows = session
-        .rows("read the outbox's partition key", &sql)
-        .await?;
-    Ok(!rows.is_empty())
+    session
+        .has_rows("read the outbox's partition key", &sql)
+        .await
 }
 
 /// Fails if the id of a delivered row could be that of an undelivered one in another table.
@@ -154,8 +153,8 @@ pub(super) async fn verify_locked_by_statement(
          FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'",
         oid_array(tables.iter().map(ComparedTable::oid).chain(ancestors))
     );
-    let row = session.row("read the statement's locks", &sql).await?;
-    if row.get(0) == Some("f") && !tables.is_empty() {
+    let locks_outbox: Option<bool> = session.row("read the statement's locks", &sql).await?;
+    if locks_outbox == Some(false) && !tables.is_empty() {
         return Err(Failure::config(format!(
             "mark.sent.statement does not change the outbox table {}; qualify the table with its schema",
             tables[0].label

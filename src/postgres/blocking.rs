@@ -178,14 +178,15 @@ impl Reaction {
              THEN ({}) && pg_blocking_pids(w.pid) END",
             snapshot_holders(&format!("{}::int", literal(pid)))
         );
-        let mut seen = HashSet::<String>::new();
+        let mut seen = HashSet::new();
         loop {
             let mut waiting = Vec::new();
             let seen_before = std::mem::take(&mut seen);
-            for row in session.rows("look for blocked sessions", &sql).await? {
-                let blocked = row.get(0).unwrap_or_default();
-                seen.insert(blocked.to_owned());
-                if !has_wait_start && !seen_before.contains(blocked) {
+            let rows: Vec<(i32, Option<String>)> =
+                session.rows("look for blocked sessions", &sql).await?;
+            for (blocked, table) in rows {
+                seen.insert(blocked);
+                if !has_wait_start && !seen_before.contains(&blocked) {
                     continue;
                 }
                 if let Self::Yield(_) = self {
@@ -198,7 +199,6 @@ impl Reaction {
                     );
                     return session.run("yield to a lock request", &sql).await;
                 }
-                let table = row.get(1);
                 let warning = Diagnostic::new(format!(
                     "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \
                      for a lock{}",

@@ -18,9 +18,9 @@ use tokio::io::AsyncWriteExt;
 use super::auth::AuthCheck;
 use super::buffer::{Frame, ReadBuffer, ReadError};
 use super::closing::ClosingStream;
-use super::named_row::NamedRow;
 use super::protocol::{parse_data_row, parse_row_description};
-use super::row::{Cell, Tuple};
+use super::query_result::{Field, QueryResult};
+use super::row::{Cell, Column, Tuple};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use super::watchdog::Watchdog;
@@ -30,15 +30,6 @@ use crate::config::Database;
 
 /// Writing blocks only when the server takes nothing any more; then it is gone.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A row of a simple query, as text.
-pub(crate) type TextRow = Vec<Option<String>>;
-
-struct QueryResult {
-    /// The body of the last RowDescription message.
-    description: Vec<u8>,
-    rows: Vec<TextRow>,
-}
 
 /// A logged-in connection.
 #[derive(Debug)]
@@ -81,10 +72,8 @@ impl Connection {
         // A pooler's BackendKeyData is not the backend's.
         let attempt = "configure the session";
         let sql = format!("{settings}; SELECT pg_backend_pid()");
-        let rows = connection.query(attempt, Doing::Anything, &sql).await?;
-        let pid = rows.first().and_then(|row| row.first()?.as_deref());
-        let pid = super::number(attempt, pid.unwrap_or_default())?;
-        connection.watchdog.set_backend_pid(pid);
+        let pid = connection.query(attempt, Doing::Anything, &sql).await?;
+        connection.watchdog.set_backend_pid(pid.row()?);
         Ok(connection)
     }
 
@@ -96,9 +85,7 @@ impl Connection {
     async fn serve(&mut self, role: Option<Role<'_>>) -> Result<(), Failure> {
         let Some(role) = role else { return Ok(()) };
         let attempt = "query the server's role";
-        let rows = self.query(attempt, Doing::Anything, Role::QUERY).await?;
-        let answer = |column: usize| rows.first()?.get(column)?.as_deref();
-        role.check(answer(0), answer(1))
+        role.check(&self.query(attempt, Doing::Anything, Role::QUERY).await?)
     }
 
     async fn log_in(db: &Database, purpose: Purpose, opened: Opened) -> Result<Self, Failure> {
@@ -206,38 +193,10 @@ impl Connection {
         attempt: &str,
         doing: Doing,
         sql: &str,
-    ) -> Result<Vec<TextRow>, Failure> {
-        Ok(self.run_query(attempt, doing, sql).await?.rows)
-    }
-
-    /// Runs `sql`, in which only one statement may return rows, and returns the first row if there is one.
-    pub(crate) async fn query_row(
-        &mut self,
-        attempt: &str,
-        sql: &str,
-    ) -> Result<Option<NamedRow>, Failure> {
-        let result = self.run_query(attempt, Doing::Anything, sql).await?;
-        let Some(values) = result.rows.into_iter().next() else {
-            return Ok(None);
-        };
-        let columns =
-            parse_row_description(&result.description).map_err(|error| malformed(error.into()))?;
-        let names = columns.into_iter().map(|column| column.name);
-        Ok(Some(NamedRow {
-            attempt: attempt.to_owned(),
-            values: names.zip(values).collect(),
-        }))
-    }
-
-    async fn run_query(
-        &mut self,
-        attempt: &str,
-        doing: Doing,
-        sql: &str,
     ) -> Result<QueryResult, Failure> {
         self.send_query(sql).await?;
         let mut rows = Vec::new();
-        let mut description = Vec::new();
+        let mut columns: Vec<Column> = Vec::new();
         let mut refusal = None;
         let mut spans = Vec::new();
         loop {
@@ -248,18 +207,28 @@ impl Connection {
                     let body = self.buffer.bytes(frame.body);
                     parse_data_row(body, &mut spans).map_err(|error| malformed(error.into()))?;
                     let row = Tuple::new(body, &spans);
-                    rows.push((0..row.len()).map(|index| text(row.cell(index))).collect());
+                    let fields = columns.iter().enumerate().map(|(at, column)| Field {
+                        column: column.name.clone(),
+                        text: text(row.cell(at)),
+                    });
+                    rows.push(fields.collect());
                 }
                 b'E' => refusal = Some(self.error(&frame)?),
                 b'Z' => break,
-                b'T' => description = self.buffer.bytes(frame.body).to_vec(),
+                b'T' => {
+                    columns = parse_row_description(self.buffer.bytes(frame.body))
+                        .map_err(|error| malformed(error.into()))?;
+                }
                 b'C' | b'I' | b'N' | b'S' => {}
                 tag => return Err(unexpected_tag(attempt, tag)),
             }
         }
         match refusal {
             Some(error) => Err(error.into_failure(attempt, doing)),
-            None => Ok(QueryResult { description, rows }),
+            None => Ok(QueryResult {
+                attempt: attempt.to_owned(),
+                rows,
+            }),
         }
     }
 

@@ -8,10 +8,9 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tokio_postgres::SimpleQueryRow;
 use tracing::debug;
 
-use super::{Session, array, is_refusal, literal, sqlstate};
+use super::{QueryResult, Session, array, is_refusal, literal, sqlstate};
 use crate::common::error::Failure;
 use crate::common::log::progress;
 use crate::common::table::Oid;
@@ -74,8 +73,7 @@ pub(crate) async fn is_any_locked(
     tables: impl Iterator<Item = Oid>,
 ) -> Result<bool, Failure> {
     let sql = format!("{} LIMIT 1", exclusive_locks(tables));
-    let locks = session.rows("look for locked tables", &sql).await?;
-    Ok(!locks.is_empty())
+    session.has_rows("look for locked tables", &sql).await
 }
 
 /// A query for the pids of the sessions that hold or await an exclusive lock on one of these tables, on a partition
@@ -153,16 +151,16 @@ impl LockWait {
 
     /// Runs a query on the application's tables. Even a query on one table can hold one lock while it waits for
     /// another, if the table has partitions. The session must not be in a transaction.
-    pub(crate) async fn rows(
+    pub(crate) async fn query(
         mut self,
         session: &Session,
         attempt: &str,
         sql: &str,
-    ) -> Result<Vec<SimpleQueryRow>, Failure> {
+    ) -> Result<QueryResult, Failure> {
         let sql = format!("{}; {sql}", LockTimeout::Short.for_transaction());
         loop {
-            match session.rows(attempt, &sql).await {
-                Ok(rows) => return Ok(rows),
+            match session.query(attempt, &sql).await {
+                Ok(result) => return Ok(result),
                 Err(failure) => self.retry_after(failure).await?,
             }
         }
@@ -199,36 +197,26 @@ impl LockWait {
     }
 }
 
-/// [`LockWait::rows`] for a query that may wait for a long migration.
-pub(crate) async fn table_rows(
+/// [`LockWait::query`] for a query that may wait for a long migration.
+pub(crate) async fn query_table(
     session: &Session,
     attempt: &str,
     sql: &str,
-) -> Result<Vec<SimpleQueryRow>, Failure> {
+) -> Result<QueryResult, Failure> {
     let wait = LockWait::within_query_timeout(session);
-    wait.rows(session, attempt, sql).await
+    wait.query(session, attempt, sql).await
 }
 
-/// [`LockWait::rows`] for a query that must end within a few seconds.
-pub(crate) async fn sample_rows(
+/// [`LockWait::query`] for a query that must end within a few seconds.
+pub(crate) async fn query_sample(
     session: &Session,
     attempt: &str,
     sql: &str,
-) -> Result<Vec<SimpleQueryRow>, Failure> {
+) -> Result<QueryResult, Failure> {
     let timeout = SAMPLE_TIMEOUT.as_millis();
     let sql = format!("SET LOCAL statement_timeout = {timeout}; {sql}");
     let wait = LockWait::new(Some(SAMPLE_TIMEOUT));
-    wait.rows(session, attempt, &sql).await
-}
-
-/// [`sample_rows`] for a query that always returns one row.
-pub(crate) async fn sample_row(
-    session: &Session,
-    attempt: &str,
-    sql: &str,
-) -> Result<SimpleQueryRow, Failure> {
-    let row = sample_rows(session, attempt, sql).await?.pop();
-    row.ok_or_else(|| Failure::internal(format!("{attempt}: no row returned")))
+    wait.query(session, attempt, &sql).await
 }
 
 /// One try of [`LockWait::run`], for a caller that builds its statement again for each.
@@ -261,9 +249,9 @@ async fn cancel_autovacuum(session: &Session, tables: &[String]) -> Result<bool,
          WHERE granted AND usesysid IS NULL AND datname = current_database())",
         literal(&array(tables.iter().map(String::as_str)))
     );
-    let vacuumed = session.rows(ATTEMPT, &sql).await?;
-    for row in &vacuumed {
-        let lock = lock_against_migrations(&[row.get(0).unwrap_or_default().to_owned()]);
+    let vacuumed: Vec<String> = session.rows(ATTEMPT, &sql).await?;
+    for table in &vacuumed {
+        let lock = lock_against_migrations(std::slice::from_ref(table));
         let sql = format!("{}; {lock}", LockTimeout::Autovacuum.for_transaction());
         session.run(ATTEMPT, &sql).await?;
     }

@@ -16,12 +16,12 @@ mod encoding;
 mod epoch;
 mod fallback;
 mod lock_wait;
-mod named_row;
 mod permits;
 mod planning;
 mod pooling;
 mod prepared;
 pub(crate) mod protocol;
+mod query_result;
 mod read_delay;
 mod read_transaction;
 mod rejection;
@@ -37,25 +37,24 @@ pub(crate) use crate::common::table::identifier;
 pub(crate) use blocking::{BACKEND, BlockingWatch, report_blocked_sessions, snapshot_holders};
 pub(crate) use buffer::Frame;
 pub(crate) use closing::wait_for_closed_connections;
-pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
+pub(crate) use connection::{Connection, Purpose, unexpected_tag};
 pub(crate) use cursor::Cursor;
 pub(crate) use cursor::Malformed;
 pub(crate) use encoding::to_utf8;
 pub(crate) use epoch::epoch_microseconds;
 pub(crate) use lock_wait::{
     LockTimeout, LockWait, exclusive_locks, is_any_locked, is_lock_conflict, is_unknown_table,
-    lock_against_migrations, sample_row, sample_rows, table_rows, try_with_locks,
+    lock_against_migrations, query_sample, query_table, try_with_locks,
 };
-pub(crate) use named_row::NamedRow;
 pub(crate) use permits::{SessionPermit, SessionPermits};
 pub(crate) use planning::Planning;
 pub(crate) use pooling::transaction_pooler;
 pub(crate) use prepared::Prepared;
 pub(crate) use prepared::Rows;
+pub(crate) use query_result::QueryResult;
 pub(crate) use read_delay::ReadHints;
 pub(crate) use read_transaction::ReadTransaction;
 pub(crate) use rejection::condition_failure;
-pub(crate) use session::number;
 pub(crate) use session::{ServerIdentity, Session};
 pub(crate) use sqlstate::{
     Doing, is_missing_publication, is_refusal, row_security_message, sqlstate, too_short_type,

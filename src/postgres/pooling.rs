@@ -18,10 +18,9 @@ pub(crate) async fn transaction_pooler(database: &Database) -> Result<Option<Hos
     let mut seen = Vec::new();
     // Irregular, so that a round-robin pool cannot keep in step.
     for client in [0, 0, 1, 0, 1, 1, 0, 1] {
-        let row = clients[client]
+        let pid: i32 = clients[client]
             .row("query the backend PID", BACKEND)
             .await?;
-        let pid = row.get(0).map(str::to_owned);
         if seen
             .iter()
             .any(|(other, known)| (*other == client) != (*known == pid))

@@ -9,13 +9,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
-use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::auth::{AuthCheck, Checked, Violation};
 use super::closing::ClosingStream;
+use super::query_result::{Field, QueryResult};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use crate::common::error::Failure;
@@ -104,8 +106,7 @@ impl Session {
     /// Checks that the server is what it has to be.
     async fn serve(&self, role: Option<Role<'_>>) -> Result<(), Failure> {
         let Some(role) = role else { return Ok(()) };
-        let row = self.row("query the server's role", Role::QUERY).await?;
-        role.check(row.get(0), row.get(1))
+        role.check(&self.query("query the server's role", Role::QUERY).await?)
     }
 
     /// Which server this is.
@@ -118,29 +119,24 @@ impl Session {
 
     /// `server_version_num`.
     pub(crate) async fn version(&self) -> Result<u32, Failure> {
-        const ATTEMPT: &str = "read the server's version";
-        let row = self.row(ATTEMPT, "SHOW server_version_num").await?;
-        number(ATTEMPT, row.get(0).unwrap_or_default())
+        self.row("read the server's version", "SHOW server_version_num")
+            .await
     }
 
     /// The server's identity, given SQL expressions for its system identifier and timeline.
     pub(crate) async fn identify_with(&self, cluster: &str) -> Result<ServerIdentity, Failure> {
         const ATTEMPT: &str = "identify the server";
         let sql = format!("SELECT {cluster}, {SERVER_STATE}");
-        let rows = self.rows_while(ATTEMPT, Doing::ReadingWal, &sql).await?;
-        let field = |index| {
-            rows.first()
-                .and_then(|row| row.get(index))
-                .ok_or_else(|| Failure::internal(format!("{ATTEMPT}: result {index} is missing")))
-        };
-        let timeout: u64 = number(ATTEMPT, field(6)?)?;
+        let result = self.query_while(ATTEMPT, Doing::ReadingWal, &sql).await?;
+        let (system_id, timeline, version, database, wal_position, in_recovery, timeout) =
+            result.row()?;
         Ok(ServerIdentity {
-            system_id: field(0)?.to_owned(),
-            timeline: number(ATTEMPT, field(1)?)?,
-            version: number(ATTEMPT, field(2)?)?,
-            database: field(3)?.to_owned(),
-            wal_position: number(ATTEMPT, field(4)?)?,
-            in_recovery: field(5)? == "t",
+            system_id,
+            timeline,
+            version,
+            database,
+            wal_position,
+            in_recovery,
             wal_sender_timeout: (timeout > 0).then(|| Duration::from_millis(timeout)),
         })
     }
@@ -160,34 +156,55 @@ impl Session {
 
     /// Runs statements whose rows do not matter.
     pub(crate) async fn run(&self, attempt: &str, sql: &str) -> Result<(), Failure> {
-        self.rows(attempt, sql).await.map(drop)
+        self.query(attempt, sql).await.map(drop)
     }
 
-    /// Runs a query and returns its rows as text.
-    pub(crate) async fn rows(
+    pub(crate) async fn rows<T: DeserializeOwned>(
         &self,
         attempt: &str,
         sql: &str,
-    ) -> Result<Vec<SimpleQueryRow>, Failure> {
-        self.rows_while(attempt, Doing::Anything, sql).await
+    ) -> Result<Vec<T>, Failure> {
+        self.query(attempt, sql).await?.rows()
     }
 
-    /// [`Session::rows`], where an SQLSTATE has a special meaning.
-    pub(crate) async fn rows_while(
+    /// The first row of a query that always returns one.
+    pub(crate) async fn row<T: DeserializeOwned>(
+        &self,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<T, Failure> {
+        self.query(attempt, sql).await?.row()
+    }
+
+    pub(crate) async fn has_rows(&self, attempt: &str, sql: &str) -> Result<bool, Failure> {
+        Ok(!self.query(attempt, sql).await?.is_empty())
+    }
+
+    pub(crate) async fn query(&self, attempt: &str, sql: &str) -> Result<QueryResult, Failure> {
+        self.query_while(attempt, Doing::Anything, sql).await
+    }
+
+    /// [`Session::query`], where an SQLSTATE has a special meaning.
+    pub(crate) async fn query_while(
         &self,
         attempt: &str,
         doing: Doing,
         sql: &str,
-    ) -> Result<Vec<SimpleQueryRow>, Failure> {
+    ) -> Result<QueryResult, Failure> {
         let answer = within(self.query_timeout, attempt, self.client.simple_query(sql)).await?;
         let messages = answer.map_err(|error| self.failure(attempt, &error, doing))?;
-        Ok(messages
-            .into_iter()
-            .filter_map(|message| match message {
-                SimpleQueryMessage::Row(row) => Some(row),
-                _ => None,
-            })
-            .collect())
+        let mut rows = Vec::new();
+        for message in messages {
+            if let SimpleQueryMessage::Row(row) = message {
+                let fields = row.columns().iter().enumerate().map(|(at, column)| Field {
+                    column: column.name().to_owned(),
+                    text: row.get(at).map(str::to_owned),
+                });
+                rows.push(fields.collect());
+            }
+        }
+        let attempt = attempt.to_owned();
+        Ok(QueryResult { attempt, rows })
     }
 
     /// Classifies an error of the driver, in the property names of this connection.
@@ -199,26 +216,6 @@ impl Session {
     ) -> Failure {
         failure_while(attempt, error, doing).in_words(self.words)
     }
-
-    /// Runs a query that answers exactly one row.
-    pub(crate) async fn row(&self, attempt: &str, sql: &str) -> Result<SimpleQueryRow, Failure> {
-        let rows = self.rows(attempt, sql).await?;
-        rows.into_iter()
-            .next()
-            .ok_or_else(|| Failure::internal(format!("{attempt}: no row returned")))
-    }
-
-    /// Runs a query that returns one number or LSN.
-    pub(crate) async fn number<T: std::str::FromStr>(
-        &self,
-        attempt: &str,
-        sql: &str,
-    ) -> Result<T, Failure> {
-        number(
-            attempt,
-            self.row(attempt, sql).await?.get(0).unwrap_or_default(),
-        )
-    }
 }
 
 const CONTROL_DATA: &str = "(pg_control_system()).system_identifier, \
@@ -229,16 +226,6 @@ const SERVER_STATE: &str = "current_setting('server_version_num'), current_datab
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, \
     pg_is_in_recovery(), \
     (SELECT setting FROM pg_settings WHERE name = 'wal_sender_timeout')";
-
-/// Parses a value that the server's catalog printed.
-pub(crate) fn number<T: std::str::FromStr>(attempt: &str, text: &str) -> Result<T, Failure> {
-    text.parse().map_err(|_| {
-        Failure::internal(format!(
-            "{attempt}: the result is not a {}",
-            std::any::type_name::<T>()
-        ))
-    })
-}
 
 pub(super) async fn within<T>(
     limit: Option<Duration>,

@@ -14,6 +14,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
+use super::QueryResult;
 use super::auth::Violation;
 use super::fallback;
 use super::sqlstate::ServerError;
@@ -273,18 +274,14 @@ pub(super) struct Role<'a> {
 }
 
 impl Role<'_> {
-    /// Asks a server for the two answers that [`Role::check`] takes, `t` or `f`, `on` or `off`.
+    /// The query whose result [`Role::check`] takes.
     pub(super) const QUERY: &'static str =
-        "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')";
+        "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::boolean";
 
     /// Whether the server will do.
-    pub(super) fn check(
-        self,
-        in_recovery: Option<&str>,
-        read_only: Option<&str>,
-    ) -> Result<(), Failure> {
-        let standby = in_recovery == Some("t");
-        let read_only = standby || read_only == Some("on");
+    pub(super) fn check(self, result: &QueryResult) -> Result<(), Failure> {
+        let (standby, read_only): (bool, bool) = result.row()?;
+        let read_only = standby || read_only;
         let (will_do, is) = match self.target {
             SessionTarget::Any | SessionTarget::PreferStandby => (true, ""),
             SessionTarget::ReadWrite => (!read_only, "it is read-only"),

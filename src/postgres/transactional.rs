@@ -8,13 +8,14 @@
 use std::fmt::Write as _;
 use std::io::Cursor;
 
+use serde::de::DeserializeOwned;
+use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Row, SimpleQueryRow};
 
 use super::prepared::{Text, types};
 use super::session::{ReadyTls, within};
 use super::sqlstate::{Doing, sqlstate};
-use super::{Prepared, Session, number, session_settings};
+use super::{Prepared, QueryResult, Session, session_settings};
 use crate::common::error::Failure;
 use crate::config::{Database, Parameter, SqlType, Statement};
 
@@ -34,9 +35,7 @@ impl Transactional {
         const BACKEND: &str =
             "SELECT pg_backend_pid(), current_setting('server_version_num')::int / 10000";
         let session = Session::connect_unconfigured(db, purpose).await?;
-        let row = session.row(ATTEMPT, BACKEND).await?;
-        let backend = number(ATTEMPT, row.get(0).unwrap_or_default())?;
-        let server_major = number(ATTEMPT, row.get(1).unwrap_or_default())?;
+        let (backend, server_major) = session.row(ATTEMPT, BACKEND).await?;
         let settings = session_settings(server_major);
         let pooled = announced_process(&session).await != Some(backend);
         let mut begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE".to_owned();
@@ -134,13 +133,18 @@ impl Transactional {
         }
     }
 
-    /// The rows of `sql`, run in a transaction of its own.
-    pub(crate) async fn rows(
+    /// Runs `sql` in a transaction of its own.
+    pub(crate) async fn query(&self, attempt: &str, sql: &str) -> Result<QueryResult, Failure> {
+        self.transact(self.session.query(attempt, sql)).await
+    }
+
+    /// The rows of [`Self::query`].
+    pub(crate) async fn rows<T: DeserializeOwned>(
         &self,
         attempt: &str,
         sql: &str,
-    ) -> Result<Vec<SimpleQueryRow>, Failure> {
-        self.transact(self.session.rows(attempt, sql)).await
+    ) -> Result<Vec<T>, Failure> {
+        self.query(attempt, sql).await?.rows()
     }
 
     /// Makes a statement ready to run. Call it outside a transaction.

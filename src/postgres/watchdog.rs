@@ -80,8 +80,5 @@ async fn is_working(database: &Database, pid: i32) -> Result<bool, Failure> {
         "SELECT FROM pg_stat_activity WHERE pid = {pid} \
          AND coalesce(wait_event, '') NOT IN ('ClientRead', 'ClientWrite')"
     );
-    Ok(!session
-        .rows("query a backend's state", &sql)
-        .await?
-        .is_empty())
+    session.has_rows("query a backend's state", &sql).await
 }

@@ -52,13 +52,13 @@ impl<'a> DatabaseReset<'a> {
         // The owner's own connector loses no privileges, and needs no administrator.
         let sql = "SELECT nullif(pg_get_userbyid(datdba), current_user) FROM pg_database \
                    WHERE datname = current_database()";
-        let owner = session.row("read the database's owner", sql).await.ok()?;
+        let owner: Option<String> = session.row("read the database's owner", sql).await.ok()?;
         let tables = catalog.selected_tables(&connector.tables).await.ok()?;
         Some(Self {
             connector,
             dropped,
             has_readable_table: tables.iter().any(|table| table.may_select),
-            owner: owner.get(0)?.to_owned(),
+            owner: owner?,
         })
     }
 

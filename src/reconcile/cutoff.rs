@@ -39,13 +39,14 @@ impl Cutoff {
         if reconciliation.log.is_none() {
             return Ok(cutoff);
         }
-        for row in source.inspect(CLEANUP_TABLES).await? {
-            match row.get(0) {
+        let cleanups: Vec<(Option<String>, bool)> = source.inspect(CLEANUP_TABLES).await?.rows()?;
+        for (table, is_installed) in cleanups {
+            match table {
                 // The server has quoted the name.
                 Some(table) => cutoff
                     .sources
                     .push(format!("SELECT cutoff, recorded_at FROM {table}")),
-                None => cutoff.unrecorded |= row.get(1) == Some("t"),
+                None => cutoff.unrecorded |= is_installed,
             }
         }
         if let Some(ms) = reconciliation
@@ -75,12 +76,12 @@ impl Cutoff {
              {}",
             policies_hide_nothing()
         );
-        let rows = source
+        let mut result = source
             .session()
-            .rows("read the outbox cleanup's cutoff", &sql)
+            .query("read the outbox cleanup's cutoff", &sql)
             .await?;
-        let answer = |statement: usize| rows.get(statement)?.get(0);
-        if answer(1) == Some("f") {
+        let cutoff = result.take_row()?;
+        if result.row::<Option<bool>>()? == Some(false) {
             return Err(Failure::config("row-level security hides the cutoff")
                 .step(Step::sql(
                     "As the table's owner, let every role read it",
@@ -88,7 +89,7 @@ impl Cutoff {
                 ))
                 .coded(LogCode::RowSecurityHidesRows));
         }
-        Ok(answer(0).map(str::to_owned))
+        Ok(cutoff)
     }
 
     /// Of keys that were just seen to lack an event, those whose event the cleanup may have deleted. The cleanup

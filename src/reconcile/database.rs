@@ -2,14 +2,16 @@
 
 use std::collections::HashMap;
 
-use tokio_postgres::{Row, SimpleQueryRow};
+use tokio_postgres::Row;
 
 use super::key_type::KeyType;
 use super::verdict::VersionedState;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::{Database, Parameter, Query, Statement};
-use crate::postgres::{BACKEND, BlockingWatch, LockTimeout, LockWait, Prepared, Rows, Session};
+use crate::postgres::{
+    BACKEND, BlockingWatch, LockTimeout, LockWait, Prepared, QueryResult, Rows, Session,
+};
 use crate::source::catalog::locked::policies_hide_nothing;
 
 /// Nothing is older.
@@ -76,7 +78,7 @@ impl ComparedDatabase {
             queries: described,
         };
         let policies = opened.inspect(&policies_hide_nothing()).await?;
-        opened.row_security |= policies.iter().any(|row| row.get(0) == Some("t"));
+        opened.row_security |= policies.is_true()?;
         if !opened.row_security {
             opened
                 .session
@@ -92,8 +94,7 @@ impl ComparedDatabase {
     pub(super) async fn formats(&self) -> Result<String, Failure> {
         const FORMATS: &str = "SELECT string_agg(format('SET %I = %L', name, current_setting(name)), '; ') \
             FROM unnest('{TimeZone,DateStyle,IntervalStyle,extra_float_digits,bytea_output}'::text[]) AS name";
-        let row = self.session.row("read the output formats", FORMATS).await?;
-        Ok(row.get(0).unwrap_or_default().to_owned())
+        self.session.row("read the output formats", FORMATS).await
     }
 
     /// A session that only reads.
@@ -102,7 +103,7 @@ impl ComparedDatabase {
     }
 
     /// Runs a catalog query while the relations that the queries read are locked, which identifies them.
-    pub(super) async fn inspect(&self, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
+    pub(super) async fn inspect(&self, sql: &str) -> Result<QueryResult, Failure> {
         let attempt = "inspect the compared tables";
         self.session.run(attempt, "BEGIN").await?;
         let mut wait = LockWait::within_query_timeout(&self.session);
@@ -110,7 +111,7 @@ impl ComparedDatabase {
             wait.retry_after(failure).await?;
             self.session.run(attempt, "ROLLBACK; BEGIN").await?;
         }
-        self.session.rows(attempt, &format!("{sql}; COMMIT")).await
+        self.session.query(attempt, &format!("{sql}; COMMIT")).await
     }
 
     /// Plans the queries, which checks privileges and locks their tables until the transaction ends.
@@ -134,11 +135,11 @@ impl ComparedDatabase {
 
     async fn try_scan(&self, since: &str) -> Result<KeyScan, Failure> {
         let session = reading(&self.database, self.row_security, &self.formats).await?;
-        let pid = session.row("read the session's pid", BACKEND).await?;
+        let pid: String = session.row("read the session's pid", BACKEND).await?;
         let sql = union(&self.queries, Some(self.order));
         let statement = UnionStatement::prepare(&session, &self.queries, &sql).await?;
         let mut scan = KeyScan {
-            _blocking_watch: BlockingWatch::start(&self.database, pid.get(0).unwrap_or_default()),
+            _blocking_watch: BlockingWatch::start(&self.database, &pid),
             rows: statement.ask(since, &[]).await?,
             next: None,
             statement,
@@ -181,23 +182,22 @@ impl ComparedDatabase {
 /// A standby may lack what the primary has committed, and so show differences that there are none.
 async fn refuse_standby(session: &Session) -> Result<(), Failure> {
     let attempt = "query the server's role";
-    let row = session.row(attempt, "SELECT pg_is_in_recovery()").await?;
-    match row.get(0) {
-        Some("t") => Err(Failure::config(format!(
+    if session.row(attempt, "SELECT pg_is_in_recovery()").await? {
+        return Err(Failure::config(format!(
             "reconcile on {}: it is a standby and may lack committed rows; connect to its primary",
             session.host()
         ))
-        .coded(LogCode::PostgresWrongServer)),
-        _ => Ok(()),
+        .coded(LogCode::PostgresWrongServer));
     }
+    Ok(())
 }
 
 /// The order of the keys' bytes in UTF-8, in which they arrive.
 async fn key_order(session: &Session) -> Result<&'static str, Failure> {
     let attempt = "read the database's encoding";
-    let row = session.row(attempt, "SHOW server_encoding").await?;
-    Ok(match row.get(0) {
-        Some("UTF8") => "key COLLATE \"C\"",
+    let encoding: String = session.row(attempt, "SHOW server_encoding").await?;
+    Ok(match encoding.as_str() {
+        "UTF8" => "key COLLATE \"C\"",
         _ => "convert_to(key, 'UTF8')",
     })
 }

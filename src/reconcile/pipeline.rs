@@ -17,7 +17,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::{Database, ReadModel};
 use crate::observability::SAMPLE_INTERVAL;
-use crate::postgres::{Session, number};
+use crate::postgres::Session;
 use crate::source::{MARKER_PREFIX, ReplicationSlot};
 
 /// Between two looks at the slot.
@@ -68,13 +68,13 @@ impl Pipeline {
         repairs: bool,
     ) -> Result<Self, Failure> {
         let session = Session::open(source, "reconcile").await?;
-        let attempt = "query the backend PID";
-        let row = session.row(attempt, ABOUT).await?;
+        let (backend, has_log_only_standby) = session.row("query the backend PID", ABOUT).await?;
         Ok(Self {
-            backend: number(attempt, row.get(0).unwrap_or_default())?,
-            commit: match row.get(1) {
-                Some("t") => "on",
-                _ => "remote_apply",
+            backend,
+            commit: if has_log_only_standby {
+                "on"
+            } else {
+                "remote_apply"
             },
             session,
             slot: read.slot.clone(),
@@ -119,7 +119,7 @@ impl Pipeline {
     async fn mark(&self, other: &Session) -> Result<Option<Lsn>, Failure> {
         let attempt = "write a marker to the WAL";
         let limit = self.next_wait.max(COMMIT);
-        let Ok(row) = timeout(limit, self.session.row(attempt, &mark(self.commit))).await else {
+        let Ok(lsn) = timeout(limit, self.session.row(attempt, &mark(self.commit))).await else {
             // `statement_timeout` does not reach a commit. Let go, it holds on this server.
             let cancel = format!("SELECT pg_cancel_backend({})", self.backend);
             other
@@ -127,7 +127,7 @@ impl Pipeline {
                 .await?;
             return Ok(None);
         };
-        number(attempt, row?.get(0).unwrap_or_default()).map(Some)
+        lsn.map(Some)
     }
 
     /// Up to where events have reached Kafka.

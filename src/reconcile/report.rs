@@ -83,12 +83,11 @@ impl RunReport {
             "SELECT clock_timestamp(), {since}, {}",
             ago(reconciliation.keep)
         );
-        let row = session.row("read the server's time", &sql).await?;
-        let text = |index| row.get(index).unwrap_or_default().to_owned();
+        let (started, since, oldest) = session.row("read the server's time", &sql).await?;
         Ok(Self {
-            started: text(0),
-            since: text(1),
-            oldest: text(2),
+            started,
+            since,
+            oldest,
             has_table,
             totals: RunTotals {
                 name: name.clone(),
@@ -180,17 +179,18 @@ async fn has_table(session: &Session) -> Result<bool, Failure> {
                (SELECT format('%s.%I TO %I', relnamespace::regnamespace, relname, current_user) \
                FROM pg_class WHERE oid = report) \
                FROM to_regclass('reconcile_report') AS report";
-    let row = session.row("look up table reconcile_report", sql).await?;
-    match row.get(0) {
+    let (has_privileges, lacks_policy, grantee): (Option<bool>, Option<bool>, Option<String>) =
+        session.row("look up table reconcile_report", sql).await?;
+    match has_privileges.zip(grantee) {
         None => Ok(false),
-        Some(_) if row.get(1) == Some("t") => Err(Failure::config(
+        Some(_) if lacks_policy == Some(true) => Err(Failure::config(
             "store reports: table reconcile_report has row-level security and no policy; create one for \
              database.user",
         )
         .coded(LogCode::RowSecurityHidesRows)),
-        Some("t") => Ok(true),
-        Some(_) => Err(Failure::config("store reports: permission denied for table reconcile_report")
-        .step(Step::sql("As the table's owner, grant the privileges", format!("GRANT SELECT, INSERT, DELETE ON {}", row.get(2).unwrap_or_default())))
+        Some((true, _)) => Ok(true),
+        Some((false, grantee)) => Err(Failure::config("store reports: permission denied for table reconcile_report")
+        .step(Step::sql("As the table's owner, grant the privileges", format!("GRANT SELECT, INSERT, DELETE ON {grantee}")))
         .coded(LogCode::PostgresPrivilegeMissing)),
     }
 }
@@ -213,8 +213,7 @@ async fn lock(session: &Session, name: &str, patient: bool) -> Result<(), Failur
     );
     let began = Instant::now();
     loop {
-        let row = session.row("acquire the reconciliation lock", &sql).await?;
-        if row.get(0) == Some("t") {
+        if session.row("acquire the reconciliation lock", &sql).await? {
             return Ok(());
         }
         if !patient && began.elapsed() > ENDING {

@@ -86,12 +86,12 @@ pub(crate) async fn position_before_tables(
 ) -> Result<Option<EarlySlot>, Failure> {
     const ATTEMPT: &str = "read the WAL position before the table";
     let sql = "SELECT (pg_current_wal_lsn() - '0/0')::bigint";
-    let lsn: u64 = session.number(ATTEMPT, sql).await?;
+    let lsn: u64 = session.row(ATTEMPT, sql).await?;
     // A commit can precede that position, but stay invisible while it waits for a synchronous standby.
     let sql = "SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
                WHERE datname = current_database() AND mode = 'AccessExclusiveLock' AND locktype = 'relation' \
                AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = l.relation) LIMIT 1";
-    if !session.rows(ATTEMPT, sql).await?.is_empty() {
+    if session.has_rows(ATTEMPT, sql).await? {
         return Ok(None);
     }
     let (now, selected) = read_state(session, connector, server).await?;
@@ -186,9 +186,12 @@ impl TableWrites {
              pg_stat_get_tuples_deleted(oid) > 0 AS has_deletes \
              FROM pg_class WHERE oid IN ({tree})) parts"
         );
-        match session.row("look for rows of a new table", &sql).await {
-            Ok(row) if row.get("has_removals") == Some("t") => Ok(Self::Removals),
-            Ok(row) if row.get("has_rows") == Some("f") => Ok(Self::None),
+        match session
+            .row::<[Option<bool>; 2]>("look for rows of a new table", &sql)
+            .await
+        {
+            Ok([_, Some(true)]) => Ok(Self::Removals),
+            Ok([Some(false), _]) => Ok(Self::None),
             // A migration that has locked the table leaves the question open.
             Err(failure) if !is_refusal(&failure) => Err(failure),
             _ => Ok(Self::Rows),

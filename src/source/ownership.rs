@@ -65,7 +65,7 @@ impl Inventory {
             && !transforms.any(|it| matches!(it.kind, TransformKind::EventRouter(_)));
         // After the catalog: what it no longer shows was committed before.
         let session = catalog.session();
-        let until = session.number("read the server's position", END).await?;
+        let until = session.row("read the server's position", END).await?;
         let inventory = take_inventory(&connector.tables, known, &tables, &publication);
         let ordinary = tables.iter().filter(|table| !table.partitioned);
         let ordinary = ordinary.map(|table| table.oid);

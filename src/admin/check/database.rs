@@ -33,11 +33,11 @@ pub(super) async fn check_database(
     tables: &[ComparedTable],
     checks: &mut Checks,
 ) -> Result<(), Failure> {
-    let settings = session.row("read the server's settings", SETTINGS).await?;
-    if settings.get(0) == Some("-1") && connector.snapshot.mode != SnapshotMode::InitialOnly {
+    let (wal_limit, is_standby, zone): (Option<String>, bool, Option<String>) =
+        session.row("read the server's settings", SETTINGS).await?;
+    if wal_limit.as_deref() == Some("-1") && connector.snapshot.mode != SnapshotMode::InitialOnly {
         checks.warn(Subject::WalRetention, unlimited_wal(session).await);
     }
-    let is_standby = settings.get(1) == Some("t");
     let schemas = Vec::from_iter(tables.iter().map(|table| table.state.name.schema.as_str()));
     let installed = CleanupParts::read(session, &schemas).await?;
     for table in tables {
@@ -54,7 +54,7 @@ pub(super) async fn check_database(
         let reason = reason.within("it is off");
         checks.add(Subject::Verification, Outcome::not_checked(reason));
     }
-    let Some(zone) = settings.get(2) else {
+    let Some(zone) = &zone else {
         return Ok(());
     };
     for table in tables {
@@ -345,11 +345,13 @@ async fn cleanup_beside_marking(session: &Session, table: &ComparedTable) -> Opt
          AND proname IN ('outbox_delete_older_than', 'outbox_drop_partitions_older_than')",
         literal(schema)
     );
-    let row = match session.row("look for cleanup routines", &sql).await {
-        Ok(row) => row,
+    let routines = match session
+        .row::<Option<String>>("look for cleanup routines", &sql)
+        .await
+    {
+        Ok(routines) => routines?,
         Err(failure) => return Some(Outcome::not_checked(&failure)),
     };
-    let routines = row.get(0)?;
     let warning = Diagnostic::new(format!(
         "cleanup.sql is installed for table {}, and deletes by age alone, so it also deletes unsent rows",
         table.label

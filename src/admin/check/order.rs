@@ -78,14 +78,15 @@ async fn lack_of_commit_timestamps(
 ) -> Result<Option<&'static str>, Failure> {
     let oids: Vec<String> = table.member_oids().map(|oid| oid.to_string()).collect();
     let sql = format!(
-        "SELECT current_setting('track_commit_timestamp'), \
+        "SELECT current_setting('track_commit_timestamp')::boolean, \
          EXISTS (SELECT FROM unnest('{{{}}}'::oid[]) part WHERE pg_stat_get_tuples_updated(part) > 0)",
         oids.join(",")
     );
-    let row = session.row("read track_commit_timestamp", &sql).await?;
-    Ok(if row.get(0) != Some("on") {
+    let (is_tracked, has_updates): (bool, bool) =
+        session.row("read track_commit_timestamp", &sql).await?;
+    Ok(if !is_tracked {
         Some("there are no commit timestamps")
-    } else if row.get(1) == Some("t") && table.unsent_condition.is_none() {
+    } else if has_updates && table.unsent_condition.is_none() {
         Some("updates have changed the commit timestamps of its rows")
     } else {
         None

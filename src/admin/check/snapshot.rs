@@ -156,8 +156,8 @@ fn suggestion() -> Outcome {
 /// `None` if the slot's WAL has no limit.
 async fn wal_limit_megabytes(session: &Session) -> Result<Option<u64>, Failure> {
     const LIMIT: &str = "SELECT setting FROM pg_settings WHERE name = 'max_slot_wal_keep_size'";
-    let rows = session.rows("read max_slot_wal_keep_size", LIMIT).await?;
-    Ok(rows.first().and_then(|row| row.get(0)?.parse::<u64>().ok()))
+    let limits: Vec<i64> = session.rows("read max_slot_wal_keep_size", LIMIT).await?;
+    Ok(limits.first().and_then(|&limit| limit.try_into().ok()))
 }
 
 /// The WAL that is written during a snapshot cannot be known, so the size of the tables stands for its duration.

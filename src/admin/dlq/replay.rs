@@ -48,8 +48,7 @@ pub(crate) async fn try_lock_replay(session: &Session, connector: &str) -> Resul
         "SELECT pg_try_advisory_lock(hashtext('walpost dead letters'), hashtext({}))",
         literal(connector)
     );
-    let row = session.row("acquire the replay lock", &sql).await?;
-    Ok(row.get(0) == Some("t"))
+    session.row("acquire the replay lock", &sql).await
 }
 
 /// Sees to it that nobody else replays: both would publish the same letters. The lock is taken

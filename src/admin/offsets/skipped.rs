@@ -102,7 +102,7 @@ impl SkipCheck {
         let mut rows = undelivered_rows(facts, &Policy::of(connector)).unwrap_or_default();
         if lsn <= facts.server.wal_position {
             let sql = "SELECT txid_snapshot_xmax(txid_current_snapshot())";
-            let xid = FullXid::new(session.number("read the next transaction id", sql).await?);
+            let xid: FullXid = session.row("read the next transaction id", sql).await?;
             if xid < rows.since.xid {
                 // The server was restored, and uses the ids of delivered transactions again.
                 rows = SkippedRows::default();

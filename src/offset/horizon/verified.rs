@@ -96,7 +96,7 @@ pub(crate) struct Renewals {
 }
 
 /// The totals of updated and deleted rows of some tables in the server's statistics.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct ChangeCounts {
     pub(crate) updates: u64,
     pub(crate) deletes: u64,

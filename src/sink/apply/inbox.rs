@@ -291,14 +291,7 @@ pub(in crate::sink) async fn received(
     if sink.versions == Versions::Delta {
         sql += &format!(" UNION ALL SELECT event_id, true FROM inbox_waiting {filter}");
     }
-    let rows = db.rows(ATTEMPT, &sql).await?;
-    let entries = rows.iter().map(|row| {
-        (
-            row.get(0).unwrap_or_default().to_owned(),
-            row.get(1) == Some("t"),
-        )
-    });
-    Ok(entries.collect())
+    Ok(db.rows(ATTEMPT, &sql).await?.into_iter().collect())
 }
 
 /// When each of the `ids` was applied, in milliseconds since the epoch.
@@ -314,11 +307,7 @@ pub(in crate::sink) async fn applied_times(
         literal(&sink.name),
         ids.join(", ")
     );
-    let rows = db.rows(ATTEMPT, &sql).await?;
-    Ok(rows
-        .iter()
-        .filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.parse().ok()?)))
-        .collect())
+    Ok(db.rows(ATTEMPT, &sql).await?.into_iter().collect())
 }
 
 /// The statement that returns the positions of a batch's events whose id was received with another key.
@@ -345,7 +334,7 @@ pub(super) fn waiting_event<'e>(
     id: &'e str,
     key: Option<&'e str>,
     version: Option<String>,
-    content: &'e str,
+    content: Option<&'e str>,
 ) -> Result<Event<'e>, Failure> {
     #[derive(Deserialize)]
     struct Content<'e> {
@@ -354,7 +343,8 @@ pub(super) fn waiting_event<'e>(
         #[serde(borrow, default, deserialize_with = "present_member")]
         payload: Option<&'e RawValue>,
     }
-    let content: Content<'_> = serde_json::from_str(content).map_err(|_| {
+    let content = content.and_then(|json| serde_json::from_str(json).ok());
+    let content: Content<'_> = content.ok_or_else(|| {
         Failure::config("an event in inbox_waiting was not written by a sink; each consumer needs a unique name")
     })?;
     let payload = content.payload.map(RawValue::get);
@@ -396,7 +386,7 @@ mod tests {
             (r#"{"type": "T", "payload": [null]}"#, Some("[null]")),
             (r#"{"type": "T"}"#, None),
         ] {
-            let event = waiting_event("topic", "id", Some("key"), None, content).unwrap();
+            let event = waiting_event("topic", "id", Some("key"), None, Some(content)).unwrap();
             assert_eq!(event.get("payload"), expected, "{content}");
             assert_eq!(event.is_tombstone(), expected.is_none(), "{content}");
         }
@@ -405,7 +395,7 @@ mod tests {
     /// A replay finds the later events of a key by this hash.
     #[test]
     fn a_waiting_event_has_the_hash_of_its_key() {
-        let event = waiting_event("topic", "id", Some("key"), None, "{}").unwrap();
+        let event = waiting_event("topic", "id", Some("key"), None, Some("{}")).unwrap();
         assert_eq!(event.key_hash, Some(hash_key(b"key")));
     }
 
@@ -415,7 +405,7 @@ mod tests {
             let content = deployment["tables"]["inbox_waiting"][0]["event"]
                 .as_str()
                 .unwrap();
-            let event = waiting_event("topic", "id", Some("key"), None, content).unwrap();
+            let event = waiting_event("topic", "id", Some("key"), None, Some(content)).unwrap();
             assert_eq!(event.get("payload"), Some("null"), "{content}");
         }
     }

@@ -33,12 +33,8 @@ impl InboxSchemas {
         const OTHERS: &str = "SELECT relnamespace::regnamespace::text FROM pg_class c \
             WHERE relname = 'inbox' AND relkind IN ('r', 'p') AND NOT pg_table_is_visible(c.oid) \
             AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'digest') ORDER BY 1";
-        let row = db.transact(db.session().row(ATTEMPT, VISIBLE)).await?;
-        let rows = db.rows(ATTEMPT, OTHERS).await?;
-        let others: Vec<String> = rows
-            .iter()
-            .filter_map(|row| row.get(0).map(str::to_owned))
-            .collect();
+        let (search_path, visible) = db.query(ATTEMPT, VISIBLE).await?.row()?;
+        let others: Vec<String> = db.rows(ATTEMPT, OTHERS).await?;
         let mut with_offsets = None;
         for schema in &others {
             if has_offsets(db, sink, schema).await? {
@@ -47,8 +43,8 @@ impl InboxSchemas {
             }
         }
         Ok(Self {
-            search_path: row.get(0).unwrap_or_default().to_owned(),
-            visible: row.get(1).map(str::to_owned),
+            search_path,
+            visible,
             others,
             with_offsets,
         })
@@ -85,7 +81,7 @@ async fn has_offsets(
         "SELECT 1 FROM {schema}.inbox WHERE consumer = {} AND event_id LIKE '%:start' LIMIT 1",
         store::consumer(sink)
     );
-    match db.rows(ATTEMPT, &sql).await {
+    match db.query(ATTEMPT, &sql).await {
         Ok(rows) => Ok(!rows.is_empty()),
         // The sink's user needs no privilege on another inbox.
         Err(failure) if is_refusal(&failure) => Ok(false),

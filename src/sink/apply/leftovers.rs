@@ -17,7 +17,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::text::counted;
 use crate::config::{SinkConnector, Topics, Versions};
-use crate::postgres::{Transactional, literal, number};
+use crate::postgres::{Transactional, literal};
 use crate::sink::consume::event::{Event, event_label};
 use crate::sink::position::store::OffsetChanges;
 
@@ -45,8 +45,7 @@ async fn readable_schema(db: &Transactional) -> Result<Option<String>, Failure> 
     const SCHEMA: &str = "SELECT relnamespace::regnamespace::text || '.' FROM pg_class \
         WHERE oid = to_regclass('inbox_waiting') AND has_table_privilege(oid, 'SELECT') \
         AND has_table_privilege(to_regclass('inbox_aggregate'), 'SELECT')";
-    let rows = db.rows(ATTEMPT, SCHEMA).await?;
-    Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
+    db.query(ATTEMPT, SCHEMA).await?.optional_row()
 }
 
 /// Fails if an event is left that the sink cannot apply. If all are ready to be applied, returns their topic.
@@ -66,9 +65,7 @@ pub(in crate::sink) async fn require_repaired<'s>(
          FROM (SELECT count(*) AS events, min(w.version) - 1 > a.version AS has_gap FROM {rows} \
          GROUP BY aggregate, a.version) AS keys"
     );
-    let row = db.transact(db.session().row(ATTEMPT, &count)).await?;
-    let all: u64 = number(ATTEMPT, row.get(0).unwrap_or_default())?;
-    let unrepaired: u64 = number(ATTEMPT, row.get(1).unwrap_or_default())?;
+    let (all, unrepaired): (u64, u64) = db.query(ATTEMPT, &count).await?.row()?;
     if all == 0 {
         return Ok(None);
     }

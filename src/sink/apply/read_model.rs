@@ -516,19 +516,14 @@ impl ReadModel {
         &self,
         topic: &str,
     ) -> Result<Vec<Event<'static>>, Failure> {
-        let rows = self.db.rows(ATTEMPT, &inbox::repaired(&self.sink)).await?;
-        let events = rows.iter().map(|row| {
-            let text = |index| row.get(index).unwrap_or_default();
-            inbox::waiting_event(
-                topic,
-                text(0),
-                row.get(1),
-                Some(text(2).to_owned()),
-                text(3),
-            )
-            .map(Event::into_owned)
-        });
-        let mut events = events.collect::<Result<Vec<_>, _>>()?;
+        let rows: Vec<(String, String, String, Option<String>)> =
+            self.db.rows(ATTEMPT, &inbox::repaired(&self.sink)).await?;
+        let mut events = Vec::new();
+        for (id, key, version, content) in rows {
+            let event =
+                inbox::waiting_event(topic, &id, Some(&key), Some(version), content.as_deref())?;
+            events.push(event.into_owned());
+        }
         if !events.is_empty() {
             let restoring = waiting::restore(&self.db, &self.sink, events.iter_mut().collect());
             self.db.transact(restoring).await?;
@@ -580,7 +575,7 @@ fn due_events<'e>(rows: &'e [Row], events: &[&'e Event<'_>]) -> Result<Vec<DueEv
             row.get(1),
             event.key.as_deref(),
             version,
-            content,
+            Some(content),
         )?;
         Ok(DueEvent {
             index,

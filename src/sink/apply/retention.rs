@@ -241,12 +241,8 @@ async fn delete_older_than(sink: &SinkConnector, age_ms: i64) -> Result<(), Fail
              FOR UPDATE SKIP LOCKED)) RETURNING applied_at) \
              SELECT max(applied_at) FROM deleted HAVING count(*) = 5000"
         );
-        match db
-            .rows("clean up the inbox", &delete)
-            .await?
-            .first()
-            .and_then(|row| row.get(0))
-        {
+        let reached: Vec<String> = db.rows("clean up the inbox", &delete).await?;
+        match reached.first() {
             Some(reached) => from = literal(reached),
             None => return Ok(()),
         }

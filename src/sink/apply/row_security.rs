@@ -52,9 +52,7 @@ impl SecuredTables {
              'applies_to_role', row_security_active(c.oid)) \
              FROM pg_class c WHERE c.relrowsecurity AND {condition} ORDER BY c.oid))"
         );
-        let row = db.transact(db.session().row(ATTEMPT, &sql)).await?;
-        serde_json::from_str(row.get(0).unwrap_or_default())
-            .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))
+        db.query(ATTEMPT, &sql).await?.row()
     }
 
     /// Names the tables and their policies, and gives the remedy.

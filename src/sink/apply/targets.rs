@@ -103,7 +103,7 @@ pub(in crate::sink) async fn are_empty(
         "{}SELECT 1 FROM target HAVING sum(pg_relation_size(oid::regclass)) = 0",
         with_targets(sink, db.server_major())
     );
-    let rows = db.rows("read the size of the read model", &sql).await?;
+    let rows = db.query("read the size of the read model", &sql).await?;
     Ok(!rows.is_empty())
 }
 
@@ -124,9 +124,9 @@ pub(in crate::sink) async fn durability_warning(
          ORDER BY 1 LIMIT 10",
         with_targets(sink, db.server_major())
     );
-    let rows = db.rows("look for unlogged tables", &sql).await?;
-    let tables: Vec<_> = rows.iter().filter_map(|row| row.get(0)).collect();
-    let consequence = if rows.iter().any(|row| row.get(1) == Some("t")) {
+    let rows: Vec<(String, Option<bool>)> = db.rows("look for unlogged tables", &sql).await?;
+    let tables: Vec<&str> = rows.iter().map(|(table, _)| table.as_str()).collect();
+    let consequence = if rows.iter().any(|(_, is_inbox)| *is_inbox == Some(true)) {
         "events could be applied twice or not at all"
     } else {
         "the sink would not apply the lost events again, because the inbox survives"
@@ -164,12 +164,11 @@ pub(super) async fn name_too_short_columns(
         with_targets(sink, db.server_major()),
         literal(name)
     );
-    let rows = match db.rows("find the column that is too short", &sql).await {
-        Ok(rows) => rows,
+    let columns: Vec<String> = match db.rows("find the column that is too short", &sql).await {
+        Ok(columns) => columns,
         Err(error) if is_refusal(&error) => return Ok(failure),
         Err(error) => return Err(error),
     };
-    let columns: Vec<_> = rows.iter().filter_map(|row| row.get(0)).collect();
     Ok(if columns.is_empty() {
         failure
     } else {

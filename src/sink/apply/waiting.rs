@@ -115,7 +115,7 @@ pub(in crate::sink) async fn delete_released(
         consumer(sink),
         literal(&sink.name)
     );
-    db.rows(ATTEMPT, &sql).await.map(drop)
+    db.query(ATTEMPT, &sql).await.map(drop)
 }
 
 /// Fails if `event` was stored for another statement, and lacks what the current one needs. A NULL in its
@@ -168,7 +168,6 @@ pub(in crate::sink) async fn warning(
         literal(&sink.name),
         lacks_original(sink)
     );
-    let rows = db.rows(ATTEMPT, &sql).await?;
-    let id = rows.first().and_then(|row| row.get(0));
+    let id: Option<String> = db.query(ATTEMPT, &sql).await?.optional_row()?;
     Ok(id.map(|id| format!("event {id:?} will be poison: it {NOT_KEPT}")))
 }

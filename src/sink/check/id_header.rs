@@ -22,10 +22,10 @@ pub(in crate::sink) async fn change_warning(
         offsets = store::consumer(sink),
         name = literal(&sink.name),
     );
-    let rows = db.rows(ATTEMPT, &sql).await?;
+    let rows: Vec<Option<String>> = db.rows(ATTEMPT, &sql).await?;
     let previous = rows
         .first()
-        .map(|row| row.get(0).unwrap_or(EventHeaders::DEFAULT_ID));
+        .map(|header| header.as_deref().unwrap_or(EventHeaders::DEFAULT_ID));
     let current = sink.headers.id.as_str();
     Ok(previous.filter(|it| *it != current).map(|previous| {
         format!(

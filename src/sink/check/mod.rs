@@ -121,19 +121,19 @@ pub(super) fn missing_topics(topics: &Topics, partitions: &[(String, i32)]) -> O
 async fn check_server(db: &Transactional) -> Result<String, Failure> {
     const SERVER: &str =
         "SELECT current_setting('server_version'), current_database(), pg_is_in_recovery()";
-    let row = db.session().row("identify the server", SERVER).await?;
-    let [version, database, standby] = [0, 1, 2].map(|index| row.get(index).unwrap_or_default());
+    let (version, database, is_standby): (String, String, bool) =
+        db.session().row("identify the server", SERVER).await?;
     let found = format!(
         "{}, version {version}, database {database}",
         db.session().host()
     );
-    match standby {
-        "t" => Err(Failure::config(format!(
+    if is_standby {
+        return Err(Failure::config(format!(
             "{found}: it is a standby, which is read-only; connect to its primary"
         ))
-        .coded(LogCode::PostgresWrongServer)),
-        _ => Ok(found),
+        .coded(LogCode::PostgresWrongServer));
     }
+    Ok(found)
 }
 
 async fn check_statement(db: &Transactional, statement: &Statement) -> Result<Outcome, Failure> {
@@ -172,12 +172,10 @@ async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<Outcome
          WHERE NOT (has_table_privilege(its, 'SELECT') AND has_table_privilege(its, 'INSERT') \
          AND has_table_privilege(its, 'UPDATE') AND has_table_privilege(its, 'DELETE'))"
     );
-    let row = db
-        .transact(db.session().row("check the privileges on the inbox", &sql))
-        .await?;
-    match (row.get(0), row.get(1)) {
-        (Some(tables), _) => {
-            let user = row.get(2).unwrap_or_default();
+    let result = db.query("check the privileges on the inbox", &sql).await?;
+    let (denied, is_current, user): (Option<String>, bool, String) = result.row()?;
+    match denied {
+        Some(tables) => {
             let grant = format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {tables} TO {user}");
             Err(Failure::config(format!(
                 "apply events: the sink's user lacks privileges on {tables}"
@@ -185,8 +183,8 @@ async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<Outcome
             .coded(LogCode::PostgresPrivilegeMissing)
             .step(Step::sql("Grant them as the owner of the inbox", grant)))
         }
-        (None, Some("t")) => Ok(Outcome::Passed("inbox.sql is installed".to_owned())),
-        (None, _) => Ok(Outcome::Noted(
+        None if is_current => Ok(Outcome::Passed("inbox.sql is installed".to_owned())),
+        None => Ok(Outcome::Noted(
             Diagnostic::new("an older inbox.sql is installed")
                 .detail(
                     "It does not detect events that share id and payload but have different keys.",
@@ -204,7 +202,9 @@ async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<Outcome
 async fn read_only_warning(db: &Transactional) -> Result<Option<String>, Failure> {
     const IS_ON: &str = "SELECT FROM pg_settings \
         WHERE name = 'default_transaction_read_only' AND reset_val = 'on'";
-    let rows = db.rows("read default_transaction_read_only", IS_ON).await?;
+    let rows = db
+        .query("read default_transaction_read_only", IS_ON)
+        .await?;
     Ok((!rows.is_empty()).then(|| {
         "default_transaction_read_only is on, but the sink writes regardless; to stop its \
          writes, pause or stop it, or revoke its user's privileges on the table inbox"
@@ -214,10 +214,8 @@ async fn read_only_warning(db: &Transactional) -> Result<Option<String>, Failure
 
 async fn check_time_zone(db: &Transactional) -> Result<String, Failure> {
     const ZONES: &str = "SELECT setting, reset_val FROM pg_settings WHERE name = 'TimeZone'";
-    let row = db
-        .transact(db.session().row("read the time zone", ZONES))
-        .await?;
-    let [ours, default] = [0, 1].map(|index| match row.get(index).unwrap_or_default() {
+    let zones: [String; 2] = db.query("read the time zone", ZONES).await?.row()?;
+    let [ours, default] = zones.each_ref().map(|zone| match zone.as_str() {
         "Etc/UTC" | "GMT" | "Etc/GMT" => "UTC",
         zone => zone,
     });

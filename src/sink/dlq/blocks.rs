@@ -23,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement};
 use crate::deadletter::LetterId;
-use crate::postgres::{Transactional, literal, number};
+use crate::postgres::{Transactional, literal};
 
 const READ: &str = "read the blocked keys from the inbox";
 const WRITE: &str = "store the blocked keys in the inbox";
@@ -226,7 +226,7 @@ pub(in crate::sink) async fn delete(
         consumer(sink),
         blocks.iter().map(Block::key).collect::<Vec<_>>().join(", ")
     );
-    Ok(db.session().rows(WRITE, &sql).await?.len())
+    Ok(db.session().rows::<i32>(WRITE, &sql).await?.len())
 }
 
 /// The statement that deletes all blocks of a sink.
@@ -243,10 +243,9 @@ pub(in crate::sink) async fn read(
          WHERE consumer = {} AND event_id <> {PAUSE}",
         consumer(sink)
     );
-    let rows = db.rows(READ, &sql).await?;
-    let blocks = rows.iter().map(|row| {
-        let key = row.get(0).unwrap_or_default();
-        Block::parse(key, row.get(1).unwrap_or_default()).ok_or_else(|| {
+    let rows: Vec<(String, Option<String>)> = db.rows(READ, &sql).await?;
+    let blocks = rows.into_iter().map(|(key, value)| {
+        value.and_then(|value| Block::parse(&key, &value)).ok_or_else(|| {
             Failure::config(format!(
                 "{READ}: the row with event_id {key:?} is invalid; delete it, after which later events \
                  of its key can overtake a pending dead-letter record"
@@ -267,9 +266,7 @@ pub(in crate::sink) async fn count(
          WHERE consumer = {} AND event_id <> {PAUSE}",
         consumer(sink)
     );
-    let row = db.transact(db.session().row(READ, &sql)).await?;
-    let text = |index| row.get(index).unwrap_or_default();
-    Ok((number(READ, text(0))?, number(READ, text(1))?))
+    db.query(READ, &sql).await?.row()
 }
 
 /// Makes the sink wait instead of adding to a blocked key, so that a replay can catch up.
@@ -280,7 +277,7 @@ pub(super) async fn pause(db: &Transactional, sink: &SinkConnector) -> Result<()
         consumer(sink),
         MAX_PAUSE.as_secs()
     );
-    db.rows(WRITE, &sql).await.map(drop)
+    db.query(WRITE, &sql).await.map(drop)
 }
 
 pub(in crate::sink) async fn resume(
@@ -291,7 +288,7 @@ pub(in crate::sink) async fn resume(
         "DELETE FROM inbox WHERE consumer = {} AND event_id = {PAUSE}",
         consumer(sink)
     );
-    db.rows(WRITE, &sql).await.map(drop)
+    db.query(WRITE, &sql).await.map(drop)
 }
 
 /// Call it in a transaction.
@@ -303,7 +300,7 @@ pub(in crate::sink) async fn is_paused(
         "SELECT FROM inbox WHERE consumer = {} AND event_id = {PAUSE} AND applied_at > now()",
         consumer(sink)
     );
-    Ok(!db.session().rows(READ, &sql).await?.is_empty())
+    db.session().has_rows(READ, &sql).await
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::outline::LetterOutline;
 use super::pending::PendingLetter;
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
-use crate::postgres::{Transactional, literal, number, sqlstate};
+use crate::postgres::{Transactional, literal, sqlstate};
 use crate::sink::apply::inbox::ATTEMPT;
 use crate::sink::consume::event::Event;
 use crate::sink::dlq::blocks::{self, Aggregate, LetterPosition};
@@ -52,8 +52,7 @@ pub(crate) fn order_warning(sink: &SinkConnector) -> Option<String> {
 pub(in crate::sink) async fn database_time_us(db: &Transactional) -> Result<i64, Failure> {
     const ATTEMPT: &str = "read the database's time";
     const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
-    let row = db.session().row(ATTEMPT, NOW).await?;
-    number(ATTEMPT, row.get(0).unwrap_or_default())
+    db.session().row(ATTEMPT, NOW).await
 }
 
 /// When each key of `events` has reached its current version, in microseconds. Call it before they are applied.
@@ -86,13 +85,11 @@ pub(super) async fn predecessor_times(
         applied_at(&consumer, "a.event_id"),
         keys.join(", ")
     );
-    let mut times = HashMap::new();
-    for row in db.rows(ATTEMPT, &sql).await? {
-        if let (Some(key), Some(time)) = (row.get(0), row.get(1)) {
-            times.insert(key.to_owned(), number(ATTEMPT, time)?);
-        }
-    }
-    Ok(times)
+    let rows: Vec<(String, Option<i64>)> = db.rows(ATTEMPT, &sql).await?;
+    let times = rows
+        .into_iter()
+        .filter_map(|(key, time)| Some((key, time?)));
+    Ok(times.collect())
 }
 
 /// A replayed event that took effect.

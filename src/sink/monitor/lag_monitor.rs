@@ -16,7 +16,7 @@ use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::common::text::counted;
 use crate::config::Versions;
 use crate::observability::{Backlog, SinkStall};
-use crate::postgres::{Transactional, literal, number};
+use crate::postgres::{Transactional, literal};
 use crate::sink::Context;
 use crate::sink::consume::offset_client::{NoCoordinator, OffsetClient, blocking};
 use crate::sink::dlq::blocks;
@@ -309,12 +309,8 @@ impl LagMonitor {
             literal(&sink.name)
         );
         let db = self.take_db().await?;
-        let row = db.transact(db.session().row(ATTEMPT, &count)).await?;
+        let (events, seconds) = db.query(ATTEMPT, &count).await?.row()?;
         self.db = Some(db);
-        let text = |index| row.get(index).unwrap_or_default();
-        Ok((
-            number(ATTEMPT, text(0))?,
-            Duration::from_secs(number(ATTEMPT, text(1))?),
-        ))
+        Ok((events, Duration::from_secs(seconds)))
     }
 }

@@ -48,7 +48,7 @@ async fn has_events(db: &Transactional, sink: &SinkConnector) -> Result<bool, Fa
         "SELECT 1 FROM inbox WHERE consumer = {} LIMIT 1",
         literal(&sink.name)
     );
-    Ok(!db.rows(ATTEMPT, &sql).await?.is_empty())
+    Ok(!db.query(ATTEMPT, &sql).await?.is_empty())
 }
 
 /// Whether a start without a stored offset may apply records of this partition a second time.

@@ -222,7 +222,7 @@ pub(crate) async fn set(
         let attempt = "the offsets are set, but the topics' partition counts are not stored";
         let connected = Transactional::connect(&sink.database, "offsets").await;
         let db = connected.map_err(|failure| failure.within(attempt))?;
-        let written = db.rows("write to the inbox", &counts).await;
+        let written = db.query("write to the inbox", &counts).await;
         written.map_err(|failure| failure.within(attempt))?;
     }
     Ok(done)
@@ -257,7 +257,7 @@ pub(super) async fn inbox_tables(
         let allowed = format!("SELECT WHERE has_table_privilege('{table}', 'DELETE')");
         if sink.versions != Versions::None
             || !db
-                .rows("check the privileges on the inbox", &allowed)
+                .query("check the privileges on the inbox", &allowed)
                 .await?
                 .is_empty()
         {
@@ -346,7 +346,7 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
     if has_run(sink, &stored, &logs) && shares_topics(&db, sink).await? {
         delete += &store::record_reset(sink);
     }
-    let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;
+    let deleted: u64 = db.query(ATTEMPT, &delete).await?.row()?;
     let group_deleted = admin.delete_group(group).await;
     group_deleted.map_err(|failure| {
         failure.within("the inbox rows are deleted, but the consumer group is not")
@@ -354,11 +354,7 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
     Ok(format!(
         "deleted the offsets of consumer group {group:?} and {} of {:?}; the next start applies \
          every event still in the topics again (unless auto.offset.reset=latest), so empty the read model first\n",
-        counted(
-            deleted.get(0).unwrap_or_default(),
-            "inbox row",
-            "inbox rows"
-        ),
+        counted(deleted, "inbox row", "inbox rows"),
         sink.name
     ))
 }

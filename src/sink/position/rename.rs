@@ -230,7 +230,7 @@ pub(crate) async fn adopt(sink: &SinkConnector, from: &str) -> Result<String, Fa
     }
     // Without pending dead letters, any block is outdated.
     sql += &blocks::delete_all(&old);
-    db.rows(&attempt, &sql).await?;
+    db.query(&attempt, &sql).await?;
     Ok(format!(
         "sink {:?} has adopted the offsets and inbox rows of {from:?}\n",
         sink.name

@@ -21,7 +21,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::event_id::Wrapping;
 use crate::common::log::LogCode;
 use crate::config::{EventHeaders, Parameter, SinkConnector, SqlType, Statement, Versions};
-use crate::postgres::{Query, Transactional, literal, number};
+use crate::postgres::{Query, Transactional, literal};
 use crate::sink::apply::foreign_keys::Violation;
 use crate::sink::apply::inbox::with_install_step;
 use crate::sink::apply::retention::RETENTION_MARGIN;
@@ -145,11 +145,12 @@ impl StoredOffsets {
              SELECT event_id, convert_from(digest, 'UTF8') FROM inbox WHERE consumer = {}",
             consumer(sink)
         );
-        let rows = db.rows(READ, &sql).await.map_err(with_install_step)?;
-        let rows = rows
-            .iter()
-            .filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())));
-        Ok(rows.collect())
+        let rows: Vec<(String, Option<String>)> =
+            db.rows(READ, &sql).await.map_err(with_install_step)?;
+        let stored = rows
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?)));
+        Ok(stored.collect())
     }
 
     /// The offsets of every sink in the database, by its name.
@@ -163,15 +164,11 @@ impl StoredOffsets {
             literal(&prefix.replace(':', ";"))
         );
         let mut all: BTreeMap<String, Self> = BTreeMap::new();
-        for row in db.rows(READ, &sql).await.map_err(with_install_step)? {
-            let name = row
-                .get(0)
-                .and_then(|consumer| consumer.strip_prefix(prefix));
-            if let (Some(name), Some(key), Some(value)) = (name, row.get(1), row.get(2)) {
-                all.entry(name.to_owned())
-                    .or_default()
-                    .0
-                    .insert(key.to_owned(), value.to_owned());
+        let rows: Vec<(String, String, Option<String>)> =
+            db.rows(READ, &sql).await.map_err(with_install_step)?;
+        for (consumer, key, value) in rows {
+            if let (Some(name), Some(value)) = (consumer.strip_prefix(prefix), value) {
+                all.entry(name.to_owned()).or_default().0.insert(key, value);
             }
         }
         Ok(all)
@@ -502,10 +499,10 @@ impl OffsetWriter {
         let parameters = vec![Parameter::new("changes", SqlType::Jsonb)];
         let attempt = "store the offsets in the inbox";
         let query = db.prepare(attempt, &Statement { sql, parameters }).await?;
-        let row = db
-            .transact(db.session().row(attempt, &format!("SELECT {INBOX_OID}")))
-            .await?;
-        let inbox = number(attempt, row.get(0).unwrap_or_default())?;
+        let inbox = db
+            .query(attempt, &format!("SELECT {INBOX_OID}"))
+            .await?
+            .row()?;
         Ok(Self { query, inbox })
     }
 
@@ -557,12 +554,9 @@ pub(super) async fn evidence(
         name = literal(&sink.name),
         times = times.join(","),
     );
-    let rows = db.rows(READ, &sql).await.map_err(with_install_step)?;
-    let known = rows
-        .iter()
-        .map(|row| number(READ, row.get(0).unwrap_or_default()));
+    let known: Vec<i64> = db.rows(READ, &sql).await.map_err(with_install_step)?;
     Ok(InboxEvidence {
-        known: known.collect::<Result<_, _>>()?,
+        known: known.into_iter().collect(),
         cleaned_before: cleaned_before_us(db, sink).await?,
         has_waiting: sink.versions == Versions::Delta,
     })
@@ -583,8 +577,7 @@ pub(in crate::sink) async fn cleaned_before_us(
             .as_millis(),
         name = literal(&sink.name),
     );
-    let row = db.transact(db.session().row(READ, &sql)).await?;
-    number(READ, row.get(0).unwrap_or_default())
+    db.query(READ, &sql).await?.row()
 }
 
 /// Fails while `pg_restore` is connected: the inbox may be back before the read model's rows and triggers.
@@ -593,15 +586,13 @@ pub(in crate::sink) async fn ensure_no_restore_running(db: &Transactional) -> Re
         WHERE datname = current_database() AND application_name = 'pg_restore'";
     if db
         .session()
-        .rows("look for pg_restore", RESTORING)
+        .has_rows("look for pg_restore", RESTORING)
         .await?
-        .is_empty()
     {
-        Ok(())
-    } else {
-        Err(Failure::retriable("waiting for pg_restore to finish")
-            .coded(LogCode::SinkDatabaseRestored))
+        return Err(Failure::retriable("waiting for pg_restore to finish")
+            .coded(LogCode::SinkDatabaseRestored));
     }
+    Ok(())
 }
 
 #[cfg(test)]

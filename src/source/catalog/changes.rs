@@ -57,11 +57,9 @@ impl Catalog<'_> {
              WHERE relkind IN ('r', 'p', 'f') AND relpersistence <> 't') SELECT ARRAY[{}]",
             sums.join(", ")
         );
-        let row = self
-            .session
+        self.session
             .row("look for changes in the catalog", &sql)
-            .await?;
-        Ok(row.get(0).unwrap_or_default().to_owned())
+            .await
     }
 
     /// Changes when a table or schema is added to the publication, or removed from it.
@@ -72,7 +70,7 @@ impl Catalog<'_> {
     ) -> Result<u64, Failure> {
         let sql = format!("SELECT {}", members_checksum(publication, version));
         self.session
-            .number("read the publication's members", &sql)
+            .row("read the publication's members", &sql)
             .await
     }
 }

@@ -53,12 +53,12 @@ impl Catalog<'_> {
              SET LOCAL enable_indexscan = on; SET LOCAL enable_bitmapscan = off; {scans} \
              SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = on; {scans}"
         );
-        let plans = self
+        let plans: Vec<String> = self
             .session
             .rows("look for deleted catalog rows", &sql)
             .await?;
         let bitmap_plans = plans.iter().skip(catalogs.len());
-        let clean = bitmap_plans.filter(|row| row.get(0).is_some_and(has_only_visible_rows));
+        let clean = bitmap_plans.filter(|plan| has_only_visible_rows(plan));
         Ok(clean.count() != catalogs.len())
     }
 }

@@ -127,7 +127,7 @@ impl Catalog<'_> {
             &format!("c.relkind = 'p' AS partitioned, {KEYS}, {COLUMNS}"),
             condition,
         );
-        Ok(self.json(attempt, &sql).await?.pop())
+        Ok(self.rows(attempt, &sql).await?.pop())
     }
 }
 

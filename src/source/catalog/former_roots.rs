@@ -45,12 +45,12 @@ impl Catalog<'_> {
     ) -> Result<Vec<Oid>, Failure> {
         let is_recent = slot.map_or_else(|| "true".to_owned(), is_recent);
         let sql = format!(
-            "SELECT to_json(c.oid::bigint) FROM pg_class c WHERE c.oid = ANY ({}) AND NOT relispartition \
+            "SELECT c.oid FROM pg_class c WHERE c.oid = ANY ({}) AND NOT relispartition \
              AND NOT EXISTS (SELECT {ATTRIBUTES} AND NOT a.attisdropped \
              AND ({IS_AS_CREATED} OR NOT ({is_recent})))",
             oid_array(tables)
         );
-        self.json(ATTEMPT, &sql).await
+        self.rows(ATTEMPT, &sql).await
     }
 
     /// All partitioned tables, each with only its columns described.

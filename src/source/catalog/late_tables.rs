@@ -131,7 +131,7 @@ impl Catalog<'_> {
             literal(&connector.slot.name),
             rows.join(", ")
         );
-        self.json("look for tables that were added to the publication", &sql)
+        self.rows("look for tables that were added to the publication", &sql)
             .await
     }
 
@@ -159,12 +159,11 @@ impl Catalog<'_> {
         );
         match self
             .session
-            .rows("look for rows of a new table", &sql)
+            .has_rows("look for rows of a new table", &sql)
             .await
         {
-            Ok(writes) => Ok(!writes.is_empty()),
             Err(failure) if is_refusal(&failure) => Ok(true),
-            Err(failure) => Err(failure),
+            result => result,
         }
     }
 }

@@ -32,7 +32,6 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use serde::de::DeserializeOwned;
-use tokio_postgres::SimpleQueryRow;
 
 use crate::common::error::Failure;
 use crate::common::table::Oid;
@@ -230,48 +229,35 @@ impl<'a> Catalog<'a> {
     }
 
     async fn read_tables(self, sql: &str) -> Result<Vec<Table>, Failure> {
-        let mut tables: Vec<Table> = self.json("read tables from the catalog", sql).await?;
+        let mut tables: Vec<Table> = self.rows("read tables from the catalog", sql).await?;
         tables.retain(|it| !TableFilter::is_repack_table(&it.name));
         Ok(table::link(tables))
     }
 
-    /// Rows whose first column is JSON.
-    pub(crate) async fn json<T: DeserializeOwned>(
+    /// [`Session::rows`] for a large query on the catalog.
+    pub(crate) async fn rows<T: DeserializeOwned>(
         self,
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        let rows = self.session.rows(attempt, &without_jit(sql)).await?;
-        from_json(attempt, &rows)
+        self.session.rows(attempt, &without_jit(sql)).await
     }
 
-    /// [`Self::json`] for a query that locks tables. The session must not be in a transaction.
-    pub(crate) async fn json_with_locks<T: DeserializeOwned>(
+    /// [`Self::rows`] for a query that locks tables. The session must not be in a transaction.
+    pub(crate) async fn rows_with_locks<T: DeserializeOwned>(
         self,
         wait: LockWait,
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        let rows = wait.rows(self.session, attempt, &without_jit(sql)).await?;
-        from_json(attempt, &rows)
+        let sql = without_jit(sql);
+        wait.query(self.session, attempt, &sql).await?.rows()
     }
 }
 
 /// The planner overestimates catalog queries, and compiling takes longer than the query.
 fn without_jit(sql: &str) -> String {
     format!("SET LOCAL jit = off; {sql}")
-}
-
-fn from_json<T: DeserializeOwned>(
-    attempt: &str,
-    rows: &[SimpleQueryRow],
-) -> Result<Vec<T>, Failure> {
-    rows.iter()
-        .map(|row| {
-            serde_json::from_str(row.get(0).unwrap_or_default())
-                .map_err(|error| Failure::internal(attempt).caused_by(error))
-        })
-        .collect()
 }
 
 fn select(fields: &str, condition: &str) -> String {

@@ -8,7 +8,7 @@ use crate::common::table::{Oid, TableName};
 
 const ATTEMPT: &str = "list the names of all tables";
 
-const SCHEMAS: &str = "SELECT to_json(nspname) FROM pg_namespace ORDER BY nspname";
+const SCHEMAS: &str = "SELECT nspname FROM pg_namespace ORDER BY nspname";
 
 #[derive(Debug, Default)]
 pub(in crate::source) struct CatalogNames {
@@ -33,7 +33,7 @@ impl Catalog<'_> {
         self,
         with_columns: bool,
     ) -> Result<CatalogNames, Failure> {
-        let schemas = self.json(ATTEMPT, SCHEMAS).await?;
+        let schemas = self.rows(ATTEMPT, SCHEMAS).await?;
         let tables = self.all_tables_with_foreign().await?;
         let mut columns = if with_columns {
             self.column_names(&tables).await?
@@ -65,11 +65,11 @@ impl Catalog<'_> {
             }
         }
         let sql = format!(
-            "SELECT json_build_array(attrelid::bigint, array_agg(attname ORDER BY attnum)) FROM pg_attribute \
+            "SELECT attrelid, json_agg(attname ORDER BY attnum) FROM pg_attribute \
              WHERE attrelid = ANY ({}) AND attnum > 0 AND NOT attisdropped GROUP BY attrelid",
             oid_array(unlisted)
         );
-        let rows: Vec<(Oid, Vec<String>)> = self.json(ATTEMPT, &sql).await?;
+        let rows: Vec<(Oid, Vec<String>)> = self.rows(ATTEMPT, &sql).await?;
         names.extend(rows);
         Ok(names)
     }

@@ -222,7 +222,7 @@ impl Catalog<'_> {
              FROM pg_publication p WHERE pubname = {}) t",
             name.map_or_else(|| "pubname".to_owned(), literal)
         );
-        self.json("read publications from the catalog", &sql).await
+        self.rows("read publications from the catalog", &sql).await
     }
 
     pub(crate) async fn publication(self, name: &str) -> Result<Option<Publication>, Failure> {
@@ -297,13 +297,13 @@ impl Catalog<'_> {
             return Ok(HashMap::new());
         }
         let sql = format!(
-            "SELECT json_build_array(prrelid::bigint, pg_get_expr(prqual, prrelid)) \
+            "SELECT prrelid, pg_get_expr(prqual, prrelid) \
              FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
              WHERE pubname = {} AND prrelid = ANY ({})",
             literal(&publication.name),
             oid_array(oids.iter().copied())
         );
-        let filters: Vec<(Oid, Option<String>)> = self.json_with_locks(wait, ATTEMPT, &sql).await?;
+        let filters: Vec<(Oid, Option<String>)> = self.rows_with_locks(wait, ATTEMPT, &sql).await?;
         let filters = filters.into_iter();
         let filters: HashMap<_, _> = filters.filter_map(|(oid, sql)| Some((oid, sql?))).collect();
         // A table that a migration has taken out of the publication must not be read without its filter.

@@ -30,7 +30,7 @@ pub(crate) struct PublicationRows {
 
 /// Only a role with `pg_read_all_stats` sees the state of another role's session, but every role sees its locks.
 /// Autovacuum has no role.
-const BUSY_SESSIONS: &str = "SELECT to_json(pid) FROM pg_stat_activity \
+const BUSY_SESSIONS: &str = "SELECT pid FROM pg_stat_activity \
     WHERE datname = current_database() AND usesysid IS NOT NULL AND pid <> pg_backend_pid() \
     AND pid NOT IN (SELECT pid FROM pg_stat_replication) \
     AND (state NOT IN ('idle', 'disabled') \
@@ -49,7 +49,7 @@ impl Catalog<'_> {
             epoch_microseconds(&since)
         );
         let mut counts: Vec<UpdateCount> =
-            self.json("count the updates of publications", &sql).await?;
+            self.rows("count the updates of publications", &sql).await?;
         Ok(counts.pop())
     }
 
@@ -65,14 +65,14 @@ impl Catalog<'_> {
             literal(publication)
         );
         let mut rows: Vec<PublicationRows> =
-            self.json("read the versions of publications", &sql).await?;
+            self.rows("read the versions of publications", &sql).await?;
         Ok(rows.pop())
     }
 
     /// The process ids of the database's other sessions that are in a transaction.
     pub(crate) async fn busy_sessions(self) -> Result<BTreeSet<i32>, Failure> {
         let pids: Vec<i32> = self
-            .json("look for open transactions", BUSY_SESSIONS)
+            .rows("look for open transactions", BUSY_SESSIONS)
             .await?;
         Ok(pids.into_iter().collect())
     }

@@ -16,10 +16,10 @@ impl Catalog<'_> {
     /// Returns the estimated sum of the rows that these tables store themselves, so list each partition.
     /// Without statistics, the estimate is rather too high. The session must not be in a transaction.
     pub(crate) async fn estimated_rows(self, oids: &[Oid]) -> Result<u64, Failure> {
-        let sums: Vec<u64> = match self.json(ATTEMPT, &query(oids, FILE_PAGES)).await {
+        let sums: Vec<u64> = match self.rows(ATTEMPT, &query(oids, FILE_PAGES)).await {
             Ok(sums) => sums,
             // The size of a file needs a lock, which a migration may hold. Any other error recurs.
-            Err(_) => self.json(ATTEMPT, &query(oids, "relpages")).await?,
+            Err(_) => self.rows(ATTEMPT, &query(oids, "relpages")).await?,
         };
         Ok(sums.into_iter().sum())
     }

@@ -42,7 +42,7 @@ impl Catalog<'_> {
         );
         let wait = LockWait::new(Some(LOCK_WAIT));
         let tables: Vec<Storage> = self
-            .json_with_locks(wait, "read the sizes of the tables", &sql)
+            .rows_with_locks(wait, "read the sizes of the tables", &sql)
             .await?;
         Ok(tables.into_iter().map(|table| (table.oid, table)).collect())
     }

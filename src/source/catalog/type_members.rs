@@ -55,6 +55,6 @@ impl Catalog<'_> {
              LATERAL (SELECT typtype, typrelid FROM pg_type WHERE oid = id OFFSET 0) t \
              WHERE typtype IN ('e', 'c')) r ORDER BY r.oid"
         );
-        self.json("read the members of types", &sql).await
+        self.rows("read the members of types", &sql).await
     }
 }

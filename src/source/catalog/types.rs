@@ -102,7 +102,7 @@ impl Catalog<'_> {
 
     /// `oids` is an SQL array.
     async fn types(self, attempt: &str, oids: &str) -> Result<Types, Failure> {
-        let rows: Vec<TypeRow> = self.json(attempt, &TYPES.replace("$1", oids)).await?;
+        let rows: Vec<TypeRow> = self.rows(attempt, &TYPES.replace("$1", oids)).await?;
         Ok(Types(rows.into_iter().map(|row| (row.oid, row)).collect()))
     }
 }

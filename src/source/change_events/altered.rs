@@ -26,7 +26,6 @@ use crate::config::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::RouteTable;
 use crate::source::catalog::{Catalog, Table};
-use crate::source::slot::replication::first;
 use crate::source::snapshot::locks::{LockOutcome, SAVEPOINT};
 use crate::source::snapshot::{SnapshotReader, select_override, statements};
 use crate::source::tables::LastListing;
@@ -104,7 +103,7 @@ impl ChangedTables {
     ) -> Result<bool, Failure> {
         let attempt = reader.attempt();
         let named = reader.query(&attempt, &has_same_names(table)).await?;
-        if first(&named, 0) != Some("t") {
+        if !named.is_true()? {
             return Ok(false);
         }
         if table.row_security {

@@ -11,7 +11,6 @@ use crate::common::table::Oid;
 use crate::common::xid::FullXid;
 use crate::postgres::row::OwnedTuple;
 use crate::source::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
-use crate::source::slot::replication::first;
 use crate::source::snapshot::{FIRST_UNSEEN_XID, SnapshotProgress, SnapshotReader, Step};
 
 pub(crate) struct ChangeSnapshot {
@@ -46,12 +45,11 @@ impl ChangeSnapshot {
     pub(crate) async fn new(mut reader: SnapshotReader) -> Result<Self, Failure> {
         // `txid_current()` would assign an id, which a standby cannot.
         let sql = format!("SELECT {FIRST_UNSEEN_XID} - 1");
-        let rows = reader.query("begin the snapshot", &sql).await?;
-        let xid = first(&rows, 0).and_then(|xid| xid.parse().ok());
+        let xid = reader.query("begin the snapshot", &sql).await?.row()?;
         Ok(Self {
             reader,
             changed: None,
-            xid: xid.ok_or_else(|| Failure::internal("the snapshot has no transaction id"))?,
+            xid,
             table: None,
             next_place: SnapshotPlace::First,
             newest: Row::default(),

@@ -6,7 +6,7 @@
 //! encoding of a value in a record.
 
 use crate::common::error::Failure;
-use crate::postgres::{Connection, Doing, array, literal, number};
+use crate::postgres::{Connection, Doing, array, literal};
 
 const ATTEMPT: &str = "check the spelling of the keys";
 
@@ -107,19 +107,17 @@ impl KeyType {
         let given = literal(&array(texts.iter().copied()));
         // In a transaction of its own, so that the tests see a later clock.
         let sql = format!("SELECT unnest({given}::text[])::{}", self.base);
-        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-        let spelled = Vec::from_iter(rows.iter().flatten().flatten().map(String::as_str));
+        let result = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        let spelled: Vec<String> = result.rows()?;
         if spelled == texts {
             return Ok(None);
         }
-        let spelled = literal(&array(spelled.into_iter()));
+        let spelled = literal(&array(spelled.iter().map(String::as_str)));
         let mut ambiguous: Vec<usize> = Vec::new();
         for test in &tests {
             let sql = self.statement(test, &given, &spelled);
-            let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-            if let Some(index) = rows.iter().flatten().flatten().next() {
-                ambiguous.push(number(ATTEMPT, index)?);
-            }
+            let result = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+            ambiguous.extend(result.row::<Option<usize>>()?);
         }
         Ok(ambiguous.into_iter().min())
     }

@@ -46,13 +46,13 @@ impl PlanBasis {
     ) -> Result<Self, Failure> {
         // Read first, so that a change during any later query leads to another plan.
         let sql = format!(
-            "{}; SELECT json_build_array(given.id::bigint, {}, pg_is_in_recovery()) FROM unnest({}) given (id)",
+            "{}; SELECT given.id, {}, pg_is_in_recovery() FROM unnest({}) given (id)",
             limits(),
             definition("given.id"),
             oid_array(oids.iter().copied())
         );
         let catalog = Catalog::new(session);
-        let rows: Vec<(Oid, String, bool)> = catalog.json(ATTEMPT, &sql).await?;
+        let rows: Vec<(Oid, String, bool)> = catalog.rows(ATTEMPT, &sql).await?;
         let mut definitions = HashMap::new();
         let mut is_standby = false;
         for (oid, text, is_in_recovery) in rows {

@@ -20,10 +20,9 @@ use crate::common::xid::Xid;
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{OwnedTuple, Span, Tuple};
 use crate::postgres::{
-    Connection, Doing, TextRow, condition_failure, is_unknown_table, number, sqlstate,
+    Connection, Doing, QueryResult, condition_failure, is_unknown_table, sqlstate,
 };
 use crate::source::server::visibility::{Visibility, XidVisibility};
-use crate::source::slot::replication::first;
 
 /// A chunk ends with the row that reaches this size.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -110,7 +109,7 @@ impl ChunkConnection {
         Ok(self.connection.insert(connection))
     }
 
-    async fn query(&mut self, plan: &Plan, sql: &str) -> Result<Vec<TextRow>, Failure> {
+    async fn query(&mut self, plan: &Plan, sql: &str) -> Result<QueryResult, Failure> {
         let attempt = format!("read {}", plan.label);
         self.connect(plan)
             .await?
@@ -131,26 +130,23 @@ impl ChunkConnection {
         );
         let began = Instant::now();
         loop {
-            let rows = match self.query(plan, &sql).await {
+            let result = match self.query(plan, &sql).await {
                 // The table or its schema has been renamed or dropped.
                 Err(failure) if is_unknown_table(&failure) => {
                     return Ok(None);
                 }
-                rows => rows?,
+                result => result?,
             };
-            let snapshot = first(&rows, 0).unwrap_or_default();
-            let end = first(&rows, 1);
-            if first(&rows, 2) != Some("t") || end.is_none() != plan.is_standby {
+            let (snapshot, end, is_current): (String, Option<u64>, Option<bool>) = result.row()?;
+            if is_current != Some(true) || end.is_none() != plan.is_standby {
                 return Ok(None);
             }
-            let visibility = Visibility::parse(snapshot, plan.is_standby, false)?;
+            let visibility = Visibility::parse(&snapshot, plan.is_standby, false)?;
             let Some(hidden) = must_see
                 .iter()
                 .find(|xid| visibility.of(**xid) != XidVisibility::Visible)
             else {
-                let end = end
-                    .map(|end| self.wal_end.of_snapshot(snapshot, end))
-                    .transpose()?;
+                let end = end.map(|end| self.wal_end.of_snapshot(&snapshot, end));
                 return Ok(Some((visibility, end)));
             };
             self.query(plan, "COMMIT").await?;
@@ -191,7 +187,8 @@ impl ChunkConnection {
         let limit = self.limit.min(max_rows);
         let last: Option<Key> = match &mut range {
             Range::Start => {
-                let row = self.query(plan, &plan.select_last_key()).await?.pop();
+                let result = self.query(plan, &plan.select_last_key()).await?;
+                let row = result.into_texts(0).next();
                 row.and_then(|row| row.into_iter().collect())
             }
             Range::Between(_, last) => Some(last.clone()),
@@ -210,7 +207,7 @@ impl ChunkConnection {
         let (rows, bytes) = self.fetch(plan, &plan.select(&range, limit)).await?;
         // The table's lock has kept the policies as they were, but not the roles that they apply to.
         if let Some(sql) = &plan.policy_check
-            && first(&self.query(plan, sql).await?, 0) != Some("t")
+            && !self.query(plan, sql).await?.is_true()?
         {
             return Ok(None);
         }
@@ -274,7 +271,7 @@ impl ChunkConnection {
             // This also ends if the stream no longer wants the chunk.
             let passing = latest_keys.wait_for(|it| it.passed >= Some(lsn));
             let has_ended = timeout(BLOCKING_CHECK_INTERVAL, passing).await.is_ok();
-            if has_ended || first(&self.query(plan, IS_BLOCKING).await?, 0) == Some("t") {
+            if has_ended || self.query(plan, IS_BLOCKING).await?.is_true()? {
                 break;
             }
             #[cfg(debug_assertions)]
@@ -289,10 +286,7 @@ impl ChunkConnection {
             return Ok(lsn);
         }
         let replayed = self.query(plan, "SELECT pg_last_wal_replay_lsn()").await?;
-        number(
-            "read the replay LSN",
-            first(&replayed, 0).unwrap_or_default(),
-        )
+        replayed.row()
     }
 
     /// Runs one statement, and ends the transaction. Returns the rows up to [`CHUNK_BYTES`], and their size.

@@ -40,7 +40,7 @@ async fn has_empty_file(session: &Session, oid: Oid) -> bool {
         "{timeout}; SELECT count(*) FROM pg_class \
          WHERE oid = {oid} AND relkind = 'r' AND pg_relation_size(oid) = 0"
     );
-    let found = session.number::<u64>("read a table's size", &sql).await;
+    let found = session.row::<u64>("read a table's size", &sql).await;
     found
         .inspect_err(|failure| debug!(oid = oid.0, "{failure}"))
         .is_ok_and(|count| count > 0)

@@ -9,7 +9,7 @@ use super::Key;
 use super::plan::{Plan, verify_access};
 use crate::common::error::Failure;
 use crate::common::table::Oid;
-use crate::postgres::{Connection, Doing, LockWait, Session, array, identifier, literal, number};
+use crate::postgres::{Connection, Doing, LockWait, Session, array, identifier, literal};
 use crate::source::catalog::{Catalog, Publication, Table, oid_array, with_descendants};
 use crate::source::row_access::{reader_of, rows_through};
 use crate::source::tables::{CapturedTable, usable_key};
@@ -56,14 +56,14 @@ impl PartitionTree {
             "ARRAY(SELECT (inhrelid, i.xmin, relnamespace, relname) FROM pg_inherits i \
              JOIN pg_class c ON c.oid = inhrelid WHERE inhrelid IN ({tree}) ORDER BY inhrelid)::text"
         );
-        let row = session.row(ATTEMPT, &format!("SELECT {layout}")).await?;
-        let is_current = format!("{layout} = {}", literal(row.get(0).unwrap_or_default()));
+        let current: String = session.row(ATTEMPT, &format!("SELECT {layout}")).await?;
+        let is_current = format!("{layout} = {}", literal(&current));
         let sql = format!(
-            "SELECT json_build_array(oid::bigint, coalesce(pg_get_partition_constraintdef(oid), 'true')) \
+            "SELECT oid, coalesce(pg_get_partition_constraintdef(oid), 'true') \
              FROM ({tree}) members ORDER BY oid <> {}, oid",
             table.oid
         );
-        let members: Vec<(Oid, String)> = catalog.json(ATTEMPT, &sql).await?;
+        let members: Vec<(Oid, String)> = catalog.rows(ATTEMPT, &sql).await?;
         let oids = Vec::from_iter(members.iter().map(|(oid, _)| *oid));
         let relatives = catalog.tables(&oids).await?;
         if relatives.first().is_none_or(|it| it.oid != table.oid) {
@@ -131,16 +131,15 @@ impl PartitionTree {
     ) -> Result<Vec<LocatedKey>, Failure> {
         const ATTEMPT: &str = "find the partitions of the keys";
         let sql = self.select_partitions(plan, keys);
-        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-        let mut located = Vec::new();
-        for mut row in rows {
-            let oid = row.pop().flatten();
-            located.push(LocatedKey {
-                partition: oid.map(|oid| number(ATTEMPT, &oid)).transpose()?,
-                key: row.into_iter().flatten().collect(),
+        let result = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        let partitions = result.rows()?.into_iter();
+        let located = partitions
+            .zip(result.into_texts(1))
+            .map(|(partition, key)| LocatedKey {
+                partition,
+                key: key.into_iter().flatten().collect(),
             });
-        }
-        Ok(located)
+        Ok(located.collect())
     }
 
     /// A query for each key, followed by the OID of its partition.
@@ -169,7 +168,7 @@ impl PartitionTree {
             format!(" WHEN {test} THEN {}", partition.oid)
         });
         format!(
-            "SELECT *, CASE{} END FROM unnest({}) named ({})",
+            "SELECT CASE{} END, * FROM unnest({}) named ({})",
             String::from_iter(cases),
             Vec::from_iter(values).join(", "),
             columns.join(", ")

@@ -193,7 +193,7 @@ impl Plan {
             wanted_rows,
             has_condition,
             writers: catalog
-                .json("look for the table's writers", &writers(written))
+                .rows("look for the table's writers", &writers(written))
                 .await?,
             policy_check: reader.row_security.then_some(policy_check),
             access,
@@ -311,9 +311,8 @@ async fn partition_bounds(session: &Session, oid: Oid) -> Result<String, Failure
         "SELECT coalesce(pg_get_partition_constraintdef(oid), 'true') FROM pg_class \
          WHERE oid = {oid} AND relispartition"
     );
-    let rows = session.rows("read the partition's bounds", &sql).await?;
-    let bounds = rows.first().and_then(|row| row.get(0));
-    Ok(bounds.unwrap_or("false").to_owned())
+    let mut bounds = session.rows("read the partition's bounds", &sql).await?;
+    Ok(bounds.pop().unwrap_or_else(|| "false".to_owned()))
 }
 
 /// A new table often gets its grants later, so the snapshot waits for them.

@@ -247,7 +247,7 @@ impl ChunkReader {
                 )
                 .await?;
                 let next_xid = session
-                    .number("read the next transaction id", NEXT_XID)
+                    .row("read the next transaction id", NEXT_XID)
                     .await?;
                 for table in &mut captured.tables {
                     if let Some(known) = &known

@@ -11,8 +11,7 @@ use crate::common::error::Failure;
 use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
-use crate::postgres::{Connection, Doing, Session, literal, number, sqlstate};
-use crate::source::slot::replication::first;
+use crate::postgres::{Connection, Doing, Session, literal, sqlstate};
 use crate::source::tables::CapturedTable;
 
 /// For the column `$2` of the table `$1`: its base type with and without the modifier, whether it is a string,
@@ -28,8 +27,8 @@ const KEY_TYPE: &str = "WITH RECURSIVE types (oid, modifier) AS (SELECT atttypid
     macaddr}'::regtype[]) OR oid = ANY ('{numeric,bpchar}'::regtype[]) AND modifier >= 0) AND NOT EXISTS (\
     SELECT FROM pg_collation WHERE NOT collisdeterministic AND oid IN (SELECT attcollation FROM pg_attribute \
     WHERE attrelid = $1 AND attname = $2 UNION SELECT unnest(indcollation::oid[]) FROM pg_index \
-    WHERE indrelid = $1 AND indisunique)), coalesce((SELECT nspname::text FROM pg_namespace n \
-    WHERE n.oid = typnamespace AND NOT has_schema_privilege(n.oid, 'USAGE')), '') \
+    WHERE indrelid = $1 AND indisunique)), (SELECT nspname FROM pg_namespace n \
+    WHERE n.oid = typnamespace AND NOT has_schema_privilege(n.oid, 'USAGE')) \
     FROM types JOIN pg_type USING (oid) WHERE typtype <> 'd'";
 
 /// The class of SQLSTATEs for a value that its type rejects. Their messages quote it.
@@ -82,33 +81,28 @@ impl KeySpeller {
         for name in &plan.key {
             let sql = KEY_TYPE.replace("$1", &plan.oid.to_string());
             let sql = sql.replace("$2", &literal(name));
-            let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-            let row = Vec::from_iter(rows.into_iter().flatten().flatten());
-            let [
-                exact,
-                base,
-                is_text,
-                depends_on_session,
-                has_one_text,
-                denied_schema,
-            ] = row.try_into().map_err(|_| changed())?;
-            if has_one_text != "t" {
+            let result = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+            let row: Option<(String, String, bool, bool, bool, Option<String>)> =
+                result.optional_row()?;
+            let (exact, base, is_text, depends_on_session, has_one_text, denied_schema) =
+                row.ok_or_else(changed)?;
+            if !has_one_text {
                 return Err(Failure::config(format!(
                     "equal keys can have different texts in column {name}, with type {exact} and its \
                      collation, so a delete could hit a live row"
                 )));
             }
-            if !denied_schema.is_empty() {
-                return Err(missing_usage(&denied_schema, user));
+            if let Some(schema) = denied_schema {
+                return Err(missing_usage(&schema, user));
             }
             columns.push(KeyColumn {
                 name: name.clone(),
-                is_text: is_text == "t",
+                is_text,
             });
             types.push(KeyType {
                 exact,
                 base,
-                depends_on_session: depends_on_session == "t",
+                depends_on_session,
             });
         }
         Ok(Self {
@@ -179,11 +173,11 @@ impl KeySpeller {
             return Ok(0);
         }
         let sql = tree.count_rows(&self.plan, oid, keys).ok_or_else(changed)?;
-        let rows = self
+        let present: u64 = self
             .connection
             .query(ATTEMPT, Doing::Anything, &sql)
-            .await?;
-        let present: u64 = number(ATTEMPT, first(&rows, 0).unwrap_or_default())?;
+            .await?
+            .row()?;
         Ok((keys.len() as u64).saturating_sub(present))
     }
 
@@ -198,19 +192,21 @@ impl KeySpeller {
         let querying = self
             .connection
             .query("look up the keys", Doing::Anything, &sql);
-        let rows = match querying.await {
+        let result = match querying.await {
             Err(failure) if sqlstate(&failure).is_some_and(|it| it.starts_with(DATA_EXCEPTION)) => {
                 return Ok(None);
             }
-            rows => rows?,
+            result => result?,
         };
-        let spelled = rows.into_iter().map(|row| {
-            let mut cells = row.into_iter().flatten();
-            let is_exact = cells.next()? == "t";
-            let has_row = cells.next()? == "t";
-            is_exact.then(|| (cells.collect(), has_row))
-        });
-        Ok(spelled.collect())
+        let checks: Vec<(bool, bool)> = result.rows()?;
+        let mut spelled = BTreeSet::new();
+        for ((is_exact, has_row), key) in checks.into_iter().zip(result.into_texts(2)) {
+            if !is_exact {
+                return Ok(None);
+            }
+            spelled.insert((key.into_iter().flatten().collect(), has_row));
+        }
+        Ok(Some(spelled))
     }
 
     /// A cast cuts or rounds a value to fit the column, which would give the key of another row.

@@ -2,8 +2,7 @@
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::postgres::{Connection, Doing, number};
-use crate::source::slot::replication::first;
+use crate::postgres::{Connection, Doing};
 
 const ATTEMPT: &str = "read the end of the WAL";
 
@@ -25,26 +24,25 @@ pub(crate) struct WalEnd {
 impl WalEnd {
     /// Equal snapshots see the same commits, so the older LSN serves both. On an idle server the newer one
     /// may not be flushed for seconds, because reading a table can write WAL.
-    pub(super) fn of_snapshot(&mut self, snapshot: &str, end: &str) -> Result<u64, Failure> {
-        let end = number(ATTEMPT, end)?;
+    pub(super) fn of_snapshot(&mut self, snapshot: &str, end: u64) -> u64 {
         self.last_snapshot.take_if(|(last, _)| last != snapshot);
         if self.last_snapshot.is_none() {
             self.unchecked = Lsn::new(end);
         }
-        Ok(self
-            .last_snapshot
+        self.last_snapshot
             .get_or_insert((snapshot.to_owned(), end))
-            .1)
+            .1
     }
 
     /// The LSN for all queries that have ended. On a standby, it is the replay LSN.
     pub(crate) async fn read(&mut self, connection: &mut Connection) -> Result<u64, Failure> {
         let sql =
             format!("SELECT txid_current_snapshot(), {WAL_END}, pg_last_wal_replay_lsn() - '0/0'");
-        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-        match first(&rows, 1) {
-            Some(end) => self.of_snapshot(first(&rows, 0).unwrap_or_default(), end),
-            None => number(ATTEMPT, first(&rows, 2).unwrap_or_default()),
+        let result = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        let (snapshot, end, replayed): (String, Option<u64>, Option<u64>) = result.row()?;
+        match end {
+            Some(end) => Ok(self.of_snapshot(&snapshot, end)),
+            None => replayed.ok_or_else(|| Failure::internal(ATTEMPT)),
         }
     }
 

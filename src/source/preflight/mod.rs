@@ -33,7 +33,7 @@ use crate::common::log::LogCode;
 use crate::common::losses::{OF_DROPPED_SLOT, OF_NO_SNAPSHOT};
 use crate::common::table::Oid;
 use crate::config::{NamedEntry, SnapshotMode, SourceConnector};
-use crate::postgres::{ServerIdentity, Session, number};
+use crate::postgres::{ServerIdentity, Session};
 pub(crate) use columns::{RouteTable, TableRouter, TableRouting, UnroutedTable};
 pub(super) use lists::lists_as_read;
 pub(crate) use preparation::{PlanRequest, PublicationPlan};
@@ -568,9 +568,7 @@ impl<'a> Check<'a> {
         // The slots of REPACK (CONCURRENTLY) have a limit of their own.
         let sql = "SELECT count(*), current_setting('max_replication_slots') \
                    FROM pg_replication_slots WHERE plugin IS DISTINCT FROM 'pgrepack'";
-        let row = self.session.row(ATTEMPT, sql).await?;
-        let used: u64 = number(ATTEMPT, row.get(0).unwrap_or_default())?;
-        let most: u64 = number(ATTEMPT, row.get(1).unwrap_or_default())?;
+        let (used, most): (u64, u64) = self.session.row(ATTEMPT, sql).await?;
         if used >= most {
             let problem = Diagnostic::new(format!(
                 "slot \"{name}\" does not exist and cannot be created: all {most} replication slots are in use"

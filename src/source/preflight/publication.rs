@@ -599,13 +599,13 @@ impl Check<'_> {
             return Ok(());
         }
         let sql = "SELECT has_database_privilege(current_database(), 'CREATE')";
-        let row = self.session.row("read the role's privileges", sql).await?;
+        let may_create: bool = self.session.row("read the role's privileges", sql).await?;
         let foreign: Vec<String> = tables
             .iter()
             .filter(|table| !table.owned)
             .map(Table::label)
             .collect();
-        if self.assumes_privileges || (row.get(0) == Some("t") && foreign.is_empty()) {
+        if self.assumes_privileges || (may_create && foreign.is_empty()) {
             self.planned.extend(statements);
             if self.connector.change_events.is_none()
                 && needs_updates(self.connector)

@@ -26,7 +26,7 @@ pub(crate) async fn create_in_batches(
 ) -> Result<(), Failure> {
     let name = identifier(name);
     let attempt = format!("create publication {name}");
-    let pid: u32 = session.number(&attempt, "SELECT pg_backend_pid()").await?;
+    let pid: u32 = session.row(&attempt, "SELECT pg_backend_pid()").await?;
     let draft = format!("{PREFIX}{pid}");
     drop_abandoned_drafts(session).await?;
     let creation = async {
@@ -67,12 +67,12 @@ async fn alter_in_batches(
 async fn drop_abandoned_drafts(session: &Session) -> Result<(), Failure> {
     const ATTEMPT: &str = "drop the draft of a publication";
     let sql = format!(
-        "SELECT to_json(pubname) FROM pg_publication \
+        "SELECT pubname FROM pg_publication \
          WHERE pubname ~ '^{PREFIX}[0-9]+$' AND pg_has_role(pubowner, 'USAGE') AND pubname NOT IN (\
          SELECT '{PREFIX}' || pid FROM pg_stat_activity WHERE pid <> pg_backend_pid())"
     );
     let catalog = Catalog::new(session);
-    let drafts: Vec<String> = catalog.json(ATTEMPT, &sql).await?;
+    let drafts: Vec<String> = catalog.rows(ATTEMPT, &sql).await?;
     for draft in drafts {
         // `DROP PUBLICATION` takes a lock for each member.
         if let Some(publication) = catalog.publication(&draft).await? {

@@ -53,11 +53,7 @@ pub(crate) async fn slot_lacks_publication(
         literal(publication),
         literal(slot)
     );
-    if !session
-        .rows("read the publication's age", &sql)
-        .await?
-        .is_empty()
-    {
+    if session.has_rows("read the publication's age", &sql).await? {
         return Ok(false);
     }
     let (replication, slot) = probed.open(session, connector).await?;

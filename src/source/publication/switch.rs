@@ -172,9 +172,9 @@ impl<'a> PublicationSwitch<'a> {
             literal(&self.connector.slot.name)
         );
         let attempt = "read the age of the publication's tables";
-        let recent = self.session.rows(attempt, &sql).await?;
+        let is_recent = self.session.has_rows(attempt, &sql).await?;
         let reason = "the slot may have changes from before a table was added to that publication";
-        Ok((!recent.is_empty()).then(|| reason.to_owned()))
+        Ok(is_recent.then(|| reason.to_owned()))
     }
 
     /// One that began to write while the publication's own transaction ran is not found. The stream fails
@@ -194,8 +194,8 @@ impl<'a> PublicationSwitch<'a> {
              ORDER BY age(xid) DESC",
             literal(name)
         );
-        let rows = self.session.rows("list open transactions", &sql).await?;
-        Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
+        let open = self.session.query("list open transactions", &sql).await?;
+        open.optional_row()
     }
 
     fn rejection(&self, reason: &str) -> Failure {
@@ -246,7 +246,5 @@ async fn older_publications(session: &Session, name: &str) -> Result<Vec<String>
          WHERE oid < ALL (SELECT oid FROM pg_publication WHERE pubname = {})",
         literal(name)
     );
-    let rows = session.rows("list older publications", &sql).await?;
-    let names = rows.iter().filter_map(|row| row.get(0));
-    Ok(names.map(str::to_owned).collect())
+    session.rows("list older publications", &sql).await
 }

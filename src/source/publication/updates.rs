@@ -51,7 +51,7 @@ impl PublishedUpdates {
             literal(&connector.slot.name),
             literal(&connector.publication.name)
         );
-        let mut found: Vec<Self> = catalog.json("read the publication's options", &sql).await?;
+        let mut found: Vec<Self> = catalog.rows("read the publication's options", &sql).await?;
         let Some(mut updates) = found.pop() else {
             let (_, tables) = catalog.own_tables(&connector.tables).await?;
             return Ok(Self {

@@ -70,7 +70,7 @@ impl IndexColumn {
         let sql = COLUMNS.replace("$1", &table.oid.to_string());
         let sql = sql.replace("$2", &literal(&index.name));
         let columns: Vec<Self> = Catalog::new(session)
-            .json("read the key's types", &sql)
+            .rows("read the key's types", &sql)
             .await?;
         let is_same = index
             .key_columns()

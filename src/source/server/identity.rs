@@ -5,8 +5,8 @@ use super::Server;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::Database;
-use crate::postgres::{Doing, ServerIdentity, Session, number};
-use crate::source::slot::replication::{Replication, first};
+use crate::postgres::{Doing, ServerIdentity, Session};
+use crate::source::slot::replication::Replication;
 
 const ATTEMPT: &str = "identify the server";
 
@@ -18,7 +18,7 @@ impl Replication {
     pub(crate) async fn identify(&mut self, session: &Session) -> Result<ServerIdentity, Failure> {
         let connection = &mut self.connection;
         let started = connection.query(ATTEMPT, Doing::Anything, STARTED).await?;
-        if first(&started, 0) != session.row(ATTEMPT, STARTED).await?.get(0) {
+        if started.row::<String>()? != session.row::<String>(ATTEMPT, STARTED).await? {
             return Err(Failure::retriable(format!(
                 "{ATTEMPT}: two connections to {} reached different servers; list the servers \
                  themselves in database.hostname, not a load balancer",
@@ -26,12 +26,10 @@ impl Replication {
             ))
             .coded(LogCode::PostgresWrongServer));
         }
-        let rows = connection
+        let (system_id, timeline): (u64, u32) = connection
             .query(ATTEMPT, Doing::ReadingWal, "IDENTIFY_SYSTEM")
-            .await?;
-        let column = |index| first(&rows, index).unwrap_or_default();
-        let system_id: u64 = number(ATTEMPT, column(0))?;
-        let timeline: u32 = number(ATTEMPT, column(1))?;
+            .await?
+            .row()?;
         session
             .identify_with(&format!("{system_id}, {timeline}"))
             .await
@@ -42,7 +40,7 @@ impl Server<'_> {
     /// When the server was started, in milliseconds since the epoch.
     pub(crate) async fn start_ms(self) -> Result<i64, Failure> {
         let sql = "SELECT floor(extract(epoch FROM pg_postmaster_start_time()) * 1000)";
-        self.session.number(ATTEMPT, sql).await
+        self.session.row(ATTEMPT, sql).await
     }
 
     /// A time by which the server had been promoted to `timeline`, in milliseconds since the epoch.
@@ -56,7 +54,7 @@ impl Server<'_> {
              (SELECT checkpoint_time + interval '1 second' FROM pg_control_checkpoint() \
              WHERE timeline_id = {timeline}))) * 1000)::bigint"
         );
-        match self.session.number(ATTEMPT, &sql).await {
+        match self.session.row(ATTEMPT, &sql).await {
             // A managed service may not offer the function.
             Err(failure) if crate::postgres::is_refusal(&failure) => Ok(i64::MAX),
             result => result,

@@ -9,7 +9,7 @@ use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
-use crate::postgres::{Session, number};
+use crate::postgres::Session;
 pub(super) use service::UNMANAGED;
 
 /// Queries the server that a session is connected to.
@@ -25,13 +25,14 @@ impl<'a> Server<'a> {
 
     /// The problem and its remedy, unless the server can decode its WAL.
     pub(crate) async fn wal_level_problem(self) -> Result<Option<Failure>, Failure> {
-        let sql = "SELECT current_setting('wal_level'), current_setting('track_commit_timestamp'), \
+        let sql = "SELECT current_setting('wal_level'), current_setting('track_commit_timestamp')::boolean, \
                    current_setting('effective_wal_level', true), pg_is_in_recovery(), \
                    current_setting('cluster_name')";
-        let row = self.session.row("read wal_level", sql).await?;
-        let level = row.get(0).unwrap_or_default();
+        let row: (String, bool, Option<String>, bool, String) =
+            self.session.row("read wal_level", sql).await?;
+        let (level, has_commit_timestamps, effective_level, is_standby, cluster) = row;
         // Since Postgres 19, the first logical slot of a primary raises the effective level.
-        match (row.get(2), row.get(3) == Some("t")) {
+        match (effective_level.as_deref(), is_standby) {
             (Some("logical"), _) | (Some("replica"), false) => return Ok(None),
             (Some(_), true) => {
                 let problem = Failure::config(
@@ -48,11 +49,9 @@ impl<'a> Server<'a> {
         ))
         .coded(LogCode::WalLevelInsufficient);
         let service = self.service().await.unwrap_or(&UNMANAGED);
-        let cluster = row.get(4).unwrap_or_default();
-        let has_commit_timestamps = row.get(1) == Some("on");
         Ok(Some(service.with_wal_level_remedy(
             problem,
-            cluster,
+            &cluster,
             has_commit_timestamps,
         )))
     }
@@ -61,8 +60,8 @@ impl<'a> Server<'a> {
     pub(crate) async fn standby_feedback_risk(self) -> Result<Option<Diagnostic>, Failure> {
         let sql =
             "SELECT pg_is_in_recovery() AND NOT current_setting('hot_standby_feedback')::boolean";
-        let row = self.session.row("read hot_standby_feedback", sql).await?;
-        if row.get(0) != Some("t") {
+        let lacks_feedback: bool = self.session.row("read hot_standby_feedback", sql).await?;
+        if !lacks_feedback {
             return Ok(None);
         }
         let risk = Diagnostic::new("hot_standby_feedback is off on this replica")
@@ -79,14 +78,13 @@ impl<'a> Server<'a> {
         let attempt = "read the server's time";
         let sql = "SELECT (extract(epoch FROM CASE WHEN pg_is_in_recovery() \
                    THEN pg_last_xact_replay_timestamp() ELSE clock_timestamp() END) * 1000000)::bigint";
-        let row = self.session.row(attempt, sql).await?;
-        if let Some(time_us) = row.get(0) {
-            return number(attempt, time_us);
+        if let Some(time_us) = self.session.row(attempt, sql).await? {
+            return Ok(time_us);
         }
         // A separate statement, because managed services may restrict this function.
         let sql = "SELECT (extract(epoch FROM checkpoint_time) * 1000000)::bigint \
                    FROM pg_control_checkpoint()";
-        self.session.number(attempt, sql).await
+        self.session.row(attempt, sql).await
     }
 
     /// No slot has been sent anything beyond this position.
@@ -94,7 +92,7 @@ impl<'a> Server<'a> {
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
                    ELSE pg_current_wal_flush_lsn() END";
         self.session
-            .number("read the server's WAL position", sql)
+            .row("read the server's WAL position", sql)
             .await
     }
 

@@ -256,11 +256,8 @@ impl Server<'_> {
         if service.is_some_and(|service| service.name != PATRONI) {
             return Ok(None);
         }
-        let row = self
-            .session
-            .row("read the slot synchronization settings", SQL)
-            .await?;
-        if row.get(0) != Some("t") {
+        let attempt = "read the slot synchronization settings";
+        if !self.session.query(attempt, SQL).await?.is_true()? {
             return Ok(None);
         }
         let risk = Diagnostic::new("slot.failover=true keeps Patroni from copying a permanent slot to the replicas")
@@ -306,8 +303,8 @@ impl Server<'_> {
             signs.join(",")
         );
         let rows = self.session.rows("recognise the service", &sql).await;
-        let rows = rows.unwrap_or_default();
-        let found = |sign: &&str| rows.iter().any(|row| row.get(0) == Some(*sign));
+        let present: Vec<String> = rows.unwrap_or_default();
+        let found = |sign: &&str| present.iter().any(|name| name == sign);
         SERVICES
             .iter()
             .filter(|service| service.signs.iter().any(found))

@@ -23,11 +23,9 @@ impl Server<'_> {
             FROM unnest(string_to_array(current_setting('synchronized_standby_slots', true), ',')) entry) l \
             WHERE NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_replication_slots \
             WHERE slot_name = listed AND slot_type = 'physical' AND active)";
-        let row = self
-            .session
-            .row("read synchronized_standby_slots", SQL)
-            .await?;
-        Ok(row.get(0).map(|slots| {
+        let attempt = "read synchronized_standby_slots";
+        let slots: Option<String> = self.session.row(attempt, SQL).await?;
+        Ok(slots.map(|slots| {
             format!(
                 "postgres withholds new events, because synchronized_standby_slots lists an inactive or \
                  missing slot: {slots}; start its standby, or remove it from that setting and reload the server"
@@ -36,13 +34,9 @@ impl Server<'_> {
     }
 
     pub(crate) async fn would_be_synchronous_standby(self) -> Result<bool, Failure> {
-        let row = self
-            .session
-            .row(
-                "read synchronous_standby_names",
-                &format!("SELECT {MATCHES}"),
-            )
-            .await?;
-        Ok(row.get(0) == Some("t"))
+        let sql = format!("SELECT {MATCHES}");
+        self.session
+            .row("read synchronous_standby_names", &sql)
+            .await
     }
 }

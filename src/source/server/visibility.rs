@@ -7,7 +7,7 @@
 use super::synchronous::MATCHES;
 use crate::common::error::Failure;
 use crate::common::xid::{FullXid, Xid};
-use crate::postgres::Session;
+use crate::postgres::{QueryResult, Session};
 
 /// Whether a snapshot sees a committed transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,17 +29,21 @@ pub(crate) struct Visibility {
 }
 
 impl Visibility {
-    /// A query for the arguments of [`Self::parse`].
+    /// The query whose result [`Self::from_result`] takes.
     pub(crate) fn query() -> String {
         format!("SELECT txid_current_snapshot(), pg_is_in_recovery(), {MATCHES}")
     }
 
     pub(crate) async fn read(session: &Session) -> Result<Self, Failure> {
-        let row = session
-            .row("read the visible transactions", &Self::query())
+        let result = session
+            .query("read the visible transactions", &Self::query())
             .await?;
-        let snapshot = row.get(0).unwrap_or_default();
-        Self::parse(snapshot, row.get(1) == Some("t"), row.get(2) == Some("t"))
+        Self::from_result(&result)
+    }
+
+    pub(crate) fn from_result(result: &QueryResult) -> Result<Self, Failure> {
+        let (text, is_standby, may_await_walpost): (String, bool, bool) = result.row()?;
+        Self::parse(&text, is_standby, may_await_walpost)
     }
 
     /// Parses `xmin:xmax:xip,…`.

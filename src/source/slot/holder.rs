@@ -54,17 +54,15 @@ impl SlotHolder {
             lock_key(connector),
             literal(slot)
         );
-        let rows = session.rows("identify the slot's holder", &sql).await?;
-        let Some(row) = rows.first() else {
-            return Ok(Self::None);
-        };
-        match row.get(1) {
-            None => Ok(Self::Unidentified),
-            Some("t") => Ok(Self::SameConnector),
-            Some(_) => Err(Failure::config(format!(
-                "slot {slot:?} is in use by another connector (server process {}), which confirms \
+        let rows: Vec<(i32, Option<bool>)> =
+            session.rows("identify the slot's holder", &sql).await?;
+        match rows.first() {
+            None => Ok(Self::None),
+            Some((_, None)) => Ok(Self::Unidentified),
+            Some((_, Some(true))) => Ok(Self::SameConnector),
+            Some((pid, Some(false))) => Err(Failure::config(format!(
+                "slot {slot:?} is in use by another connector (server process {pid}), which confirms \
                  it past the events of {:?}",
-                row.get(0).unwrap_or_default(),
                 connector.name
             ))
             .detail(

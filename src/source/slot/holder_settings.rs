@@ -27,12 +27,11 @@ impl HolderSettings {
             "SELECT classid || ', ' || objid FROM pg_locks WHERE locktype = 'advisory' AND pid = {pid} \
              AND classid IN ({RULES_CLASS}, {LISTS_CLASS})"
         );
-        let rows = session
+        let locks: Vec<String> = session
             .rows("read the settings of the slot's holder", &sql)
             .await?;
-        let locks = rows.iter().filter_map(|row| row.get(0)).map(str::to_owned);
         Ok(Self {
-            locks: locks.collect(),
+            locks: locks.into_iter().collect(),
         })
     }
 
@@ -64,9 +63,7 @@ pub(in crate::source) async fn possible_readers(
         literal(&connector.slot.name),
         publication_keys(&connector.publication.name)
     );
-    let rows = session.rows("look for other slots", &sql).await?;
-    let names = rows.iter().filter_map(|row| row.get(0));
-    Ok(names.map(str::to_owned).collect())
+    session.rows("look for other slots", &sql).await
 }
 
 /// The expressions of a `SELECT` that take the locks.

@@ -46,8 +46,8 @@ impl SetupLock {
             SILENCE.as_millis(),
             key(slot)
         );
-        let row = session.row("acquire the slot setup lock", &sql).await?;
-        if row.get(0) != Some("t") {
+        let is_taken: bool = session.row("acquire the slot setup lock", &sql).await?;
+        if !is_taken {
             return Ok(None);
         }
         let pinged = session.clone();
@@ -79,8 +79,7 @@ impl SetupLock {
 
     async fn exists(session: &Session, operator: &str, slot: &str) -> Result<bool, Failure> {
         let sql = holders_query(operator, slot);
-        let holders = session.rows("look for the slot setup lock", &sql).await?;
-        Ok(!holders.is_empty())
+        session.has_rows("look for the slot setup lock", &sql).await
     }
 
     /// Makes sure that it was ours all the time: a process that stood still may have lost it.
@@ -101,10 +100,7 @@ impl SetupLock {
              WHERE name = 'idle_session_timeout')",
             key(&self.slot)
         );
-        self.session
-            .row("release the slot setup lock", &sql)
-            .await
-            .map(drop)
+        self.session.run("release the slot setup lock", &sql).await
     }
 }
 

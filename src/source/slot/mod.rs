@@ -12,9 +12,9 @@ pub(super) mod undelivered;
 use std::fmt;
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use tokio_postgres::SimpleQueryRow;
 
 use super::SetupLock;
 use super::server::synchronous::MATCHES;
@@ -22,7 +22,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::FullXid;
 use crate::config::SourceConnector;
-use crate::postgres::{Doing, Session, literal, number};
+use crate::postgres::{Doing, QueryResult, Session, literal};
 use lock::holders_query;
 
 /// How often, and for how long, to check whether a walsender has released the slot.
@@ -120,13 +120,22 @@ pub(crate) struct MonitorSample {
 }
 
 /// The row of the slot as JSON, so that columns which a version lacks are simply absent.
-const SLOT: &str = "SELECT to_jsonb(s)::text, \
-    concat_ws(' from ', nullif(a.application_name, ''), a.client_addr::text), \
+const SLOT: &str = "SELECT to_jsonb(s) AS slot, \
+    concat_ws(' from ', nullif(a.application_name, ''), a.client_addr::text) AS client, \
     pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
-    ELSE pg_current_wal_lsn() END, s.restart_lsn), \
+    ELSE pg_current_wal_lsn() END, s.restart_lsn) AS retained_bytes, \
     extract(epoch FROM clock_timestamp() - (to_jsonb(s) ->> 'inactive_since')::timestamptz)::bigint \
-    FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid \
+    AS inactive_seconds FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid \
     WHERE s.slot_name = ";
+
+/// A row of [`SLOT`]. An outer join makes each column NULL.
+#[derive(Deserialize)]
+struct SlotRow {
+    slot: Option<Value>,
+    client: Option<String>,
+    retained_bytes: Option<i128>,
+    inactive_seconds: Option<i64>,
+}
 
 const POSITION: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
     ELSE pg_current_wal_lsn() END, \
@@ -184,16 +193,9 @@ impl<'a> ReplicationSlot<'a> {
     pub(crate) async fn state(self) -> Result<Option<SlotState>, Failure> {
         let name = self.name;
         let attempt = format!("look up slot \"{name}\"");
-        let rows = self
-            .session
-            .rows_while(
-                &attempt,
-                Doing::ReadingWal,
-                &format!("{SLOT}{}", literal(name)),
-            )
-            .await?;
-        let slot = rows.first().map(|row| read(&attempt, row));
-        slot.transpose()
+        let sql = format!("{SLOT}{}", literal(name));
+        let result = self.session.query_while(&attempt, Doing::ReadingWal, &sql);
+        read(&result.await?)
     }
 
     /// [`Self::state`] and [`SetupLock::is_held`] in one query.
@@ -201,19 +203,16 @@ impl<'a> ReplicationSlot<'a> {
         let name = self.name;
         let attempt = format!("look up slot \"{name}\"");
         let sql = format!(
-            "SELECT slot.*, is_locked FROM (SELECT EXISTS ({}) AS is_locked) setup \
-             LEFT JOIN ({SLOT}{}) slot ON true",
+            "SELECT is_locked, found.* FROM (SELECT EXISTS ({}) AS is_locked) setup \
+             LEFT JOIN ({SLOT}{}) found ON true",
             holders_query("=", name),
             literal(name)
         );
-        let rows = self
+        let result = self
             .session
-            .rows_while(&attempt, Doing::ReadingWal, &sql)
+            .query_while(&attempt, Doing::ReadingWal, &sql)
             .await?;
-        let is_locked = rows.iter().any(|row| row.get("is_locked") == Some("t"));
-        let slot = rows.first().filter(|row| row.get(0).is_some());
-        let slot = slot.map(|row| read(&attempt, row)).transpose()?;
-        Ok((slot, is_locked))
+        Ok((read(&result)?, result.row()?))
     }
 
     /// Asks the slot's connector not to delay idle offsets, until [`Self::end_wait`] or the end of the session.
@@ -246,7 +245,7 @@ impl<'a> ReplicationSlot<'a> {
              WHERE slot_name = {}), 0)",
             literal(name)
         );
-        self.session.number(&attempt, &sql).await
+        self.session.row(&attempt, &sql).await
     }
 
     /// Whose transactions hold up the creation of a slot.
@@ -259,16 +258,16 @@ impl<'a> ReplicationSlot<'a> {
              LEFT JOIN pg_stat_activity a ON a.pid = h.pid WHERE s.slot_name = {} ORDER BY 1",
             literal(self.name)
         );
-        let rows = self.session.rows(ATTEMPT, &sql).await?;
-        let holder = |row: &SimpleQueryRow| {
-            let seconds = row.get(2).and_then(|text| text.parse().ok());
-            Ok(Holder {
-                pid: number(ATTEMPT, row.get(0).unwrap_or_default())?,
-                user: row.get(1).map(str::to_owned),
-                open_for: seconds.map(Duration::from_secs),
-            })
-        };
-        rows.iter().map(holder).collect()
+        let rows: Vec<(i32, Option<String>, Option<i64>)> =
+            self.session.rows(ATTEMPT, &sql).await?;
+        let holders = rows.into_iter().map(|(pid, user, seconds)| Holder {
+            pid,
+            user,
+            open_for: seconds
+                .and_then(|seconds| seconds.try_into().ok())
+                .map(Duration::from_secs),
+        });
+        Ok(holders.collect())
     }
 
     /// Where server and slot stand now.
@@ -287,23 +286,19 @@ impl<'a> ReplicationSlot<'a> {
             self.waiter_name(),
             literal(name)
         );
-        let rows = self
+        let mut result = self
             .session
-            .rows_while(&attempt, Doing::ReadingWal, &sql)
+            .query_while(&attempt, Doing::ReadingWal, &sql)
             .await?;
-        let Some((position, slot)) = rows.split_first() else {
-            return Err(Failure::internal(format!("{attempt}: no row returned")));
-        };
-        let slot = slot.first().map(|row| read(&attempt, row));
-        let sample = ServerSample {
-            wal_position: number(&attempt, position.get(0).unwrap_or_default())?,
-            clock_us: position.get(1).and_then(|text| text.parse().ok()),
-            slot: slot.transpose()?,
-        };
+        let (wal_position, clock_us, is_synchronous, has_waiting_command) = result.take_row()?;
         Ok(MonitorSample {
-            server: sample,
-            is_synchronous: position.get(2) == Some("t"),
-            has_waiting_command: position.get(3) == Some("t"),
+            server: ServerSample {
+                wal_position,
+                clock_us,
+                slot: read(&result)?,
+            },
+            is_synchronous,
+            has_waiting_command,
         })
     }
 
@@ -346,31 +341,28 @@ impl<'a> ReplicationSlot<'a> {
              WHERE database = current_database() AND slot_name <> {}",
             literal(self.name)
         );
-        let row = self.session.row("look for other slots", &sql).await?;
-        let reader = row
-            .get(0)
-            .map(|slot| format!("the reader of slot \"{slot}\""));
+        let slot: Option<String> = self.session.row("look for other slots", &sql).await?;
+        let reader = slot.map(|slot| format!("the reader of slot \"{slot}\""));
         Ok(reader.or(is_starting.then(|| "a connector that is creating its slot".to_owned())))
     }
 }
 
 /// An answer to [`SLOT`].
-fn read(attempt: &str, row: &SimpleQueryRow) -> Result<SlotState, Failure> {
-    let slot: Value = serde_json::from_str(row.get(0).unwrap_or_default())
-        .map_err(|error| Failure::internal(attempt).caused_by(error))?;
-    let client = row.get(1).filter(|client| !client.is_empty());
-    Ok(SlotState {
+fn read(result: &QueryResult) -> Result<Option<SlotState>, Failure> {
+    let Some(row) = result.optional_row::<SlotRow>()? else {
+        return Ok(None);
+    };
+    let client = row.client.as_deref().filter(|client| !client.is_empty());
+    Ok(row.slot.as_ref().map(|slot| SlotState {
+        // A slot just created can be ahead of the position read a moment before.
         retained_bytes: row
-            .get(2)
-            .and_then(|bytes| bytes.parse::<i128>().ok())
-            // A slot just created can be ahead of the position read a moment before.
-            .map(|bytes| u64::try_from(bytes.max(0)).unwrap_or(u64::MAX)),
+            .retained_bytes
+            .map(|bytes| u64::try_from(bytes).unwrap_or(0)),
         inactive_seconds: row
-            .get(3)
-            .and_then(|seconds| seconds.parse::<i64>().ok())
+            .inactive_seconds
             .map(|seconds| u64::try_from(seconds).unwrap_or(0)),
-        ..state(&slot, client)
-    })
+        ..state(slot, client)
+    }))
 }
 
 fn state(slot: &Value, client: Option<&str>) -> SlotState {

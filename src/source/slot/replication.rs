@@ -8,7 +8,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{Database, Slot, SourceConnector, TableFilter};
 use crate::offset::{Ownership, Partial};
 use crate::postgres::{
-    Connection, Doing, Purpose, ServerIdentity, TextRow, identifier, is_refusal, unexpected_tag,
+    Connection, Doing, Purpose, ServerIdentity, identifier, is_refusal, unexpected_tag,
 };
 use crate::source::stream::Source;
 use crate::source::stream::messages::MESSAGES_SINCE;
@@ -165,11 +165,15 @@ impl Replication {
             identifier(&slot.name)
         );
         self.be_missed().await?;
-        let rows = self
+        let (_, consistent_point, snapshot_name): (String, Lsn, String) = self
             .connection
             .query(&attempt, Doing::CreatingSlot, &sql)
-            .await?;
-        created(&attempt, rows)
+            .await?
+            .row()?;
+        Ok(CreatedSlot {
+            consistent_point: ResumePoint::slot_start(consistent_point),
+            snapshot_name,
+        })
     }
 
     /// Has the server look every second whether we are still there. It would otherwise wait on without
@@ -201,22 +205,19 @@ impl Replication {
     /// It does not (retriable).
     pub(crate) async fn expect(&mut self, server: &ServerIdentity) -> Result<(), Failure> {
         const ATTEMPT: &str = "identify the server of the replication connection";
-        let rows = self
+        let (system_id, timeline): (String, u32) = self
             .connection
             .query(ATTEMPT, Doing::Anything, "IDENTIFY_SYSTEM")
-            .await?;
-        let system_id = first(&rows, 0);
-        let timeline = first(&rows, 1);
+            .await?
+            .row()?;
         // A standby follows timelines before its control file shows them.
-        let same_timeline = server.in_recovery || timeline == Some(&*server.timeline.to_string());
-        if system_id == Some(&*server.system_id) && same_timeline {
+        let same_timeline = server.in_recovery || timeline == server.timeline;
+        if system_id == server.system_id && same_timeline {
             return Ok(());
         }
         Err(Failure::retriable(format!(
-            "{ATTEMPT}: it is system {}, timeline {}, but the SQL session is connected to system {}, \
-             timeline {}; name the servers themselves in database.hostname",
-            system_id.unwrap_or_default(),
-            timeline.unwrap_or_default(),
+            "{ATTEMPT}: it is system {system_id}, timeline {timeline}, but the SQL session is connected to \
+             system {}, timeline {}; name the servers themselves in database.hostname",
             server.system_id,
             server.timeline
         ))
@@ -232,7 +233,10 @@ impl Replication {
         let attempt = format!("read the history of timeline {timeline}");
         let sql = format!("TIMELINE_HISTORY {timeline}");
         match self.connection.query(&attempt, Doing::Anything, &sql).await {
-            Ok(rows) => Ok(past_timelines(first(&rows, 1).unwrap_or_default())),
+            Ok(result) => {
+                let (_, history): (String, String) = result.row()?;
+                Ok(past_timelines(&history))
+            }
             Err(failure) if is_refusal(&failure) => Ok(warn_history_unknown(failure)),
             Err(failure) => Err(failure),
         }
@@ -308,21 +312,16 @@ impl Replication {
                  FROM pg_settings WHERE name = 'wal_sender_timeout'"
             ),
         };
-        let rows = self
+        let (configured, _, pid): (u64, String, _) = self
             .connection
             .query(ATTEMPT, Doing::Anything, &sql)
-            .await?;
-        let answer = |column| first(&rows, column).ok_or_else(|| Failure::internal(ATTEMPT));
-        let configured: u64 = crate::postgres::number(ATTEMPT, answer(0)?)?;
+            .await?
+            .row()?;
         Ok(Walsender {
             configured: (configured > 0).then(|| Duration::from_millis(configured)),
-            pid: crate::postgres::number(ATTEMPT, answer(2)?)?,
+            pid,
         })
     }
-}
-
-pub(in crate::source) fn first(rows: &[TextRow], column: usize) -> Option<&str> {
-    rows.first()?.get(column)?.as_deref()
 }
 
 fn warn_history_unknown(failure: Failure) -> Vec<(u32, Lsn)> {
@@ -341,17 +340,6 @@ fn past_timelines(history: &str) -> Vec<(u32, Lsn)> {
         Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
     };
     history.lines().filter_map(line).collect()
-}
-
-fn created(attempt: &str, rows: Vec<TextRow>) -> Result<CreatedSlot, Failure> {
-    let missing = || Failure::internal(format!("{attempt}: the server's response is incomplete"));
-    let consistent_point = first(&rows, 1)
-        .and_then(|text| text.parse().ok())
-        .ok_or_else(missing)?;
-    Ok(CreatedSlot {
-        consistent_point: ResumePoint::slot_start(consistent_point),
-        snapshot_name: first(&rows, 2).ok_or_else(missing)?.to_owned(),
-    })
 }
 
 /// A string constant of the replication grammar, which knows no escapes but the doubled quote.

@@ -56,7 +56,7 @@ impl SpillWatch {
             "SELECT coalesce(max(spill_bytes), 0) FROM pg_stat_replication_slots WHERE slot_name = {}",
             literal(&self.slot)
         );
-        let spilled = self.session.number("read the slot's statistics", &sql);
+        let spilled = self.session.row("read the slot's statistics", &sql);
         let bytes: u64 = spilled.await.unwrap_or(0);
         if bytes > 0 {
             warn!(

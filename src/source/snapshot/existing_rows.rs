@@ -26,8 +26,7 @@ async fn has_rows(session: &Session, connector: &SourceConnector) -> Result<bool
         let timeout = LockTimeout::Short.for_transaction();
         let name = table.qualified();
         let sql = format!("{timeout}; SELECT 1 FROM {name} LIMIT 1");
-        let rows = session.rows("look for existing rows", &sql).await?;
-        if !rows.is_empty() {
+        if session.has_rows("look for existing rows", &sql).await? {
             return Ok(true);
         }
     }

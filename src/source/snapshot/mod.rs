@@ -20,7 +20,6 @@ use super::RouteTable;
 use super::catalog::changes::rewritten;
 use super::catalog::{Catalog, Publication, Table};
 use super::row::{Change, Event, Operation, Relation};
-use super::slot::replication::first;
 use crate::common::diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -30,8 +29,8 @@ use crate::config::{Database, Pattern, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Cell, Column, Span, Tuple};
 use crate::postgres::{
-    BACKEND, BlockingWatch, Connection, Doing, LockTimeout, NamedRow, Purpose, Session, TextRow,
-    identifier, number, sqlstate, unexpected_tag,
+    BACKEND, BlockingWatch, Connection, Doing, LockTimeout, Purpose, QueryResult, Session,
+    identifier, sqlstate, unexpected_tag,
 };
 use locks::{
     LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
@@ -246,7 +245,7 @@ impl SnapshotReader {
             next_search: 1,
             locks_each_table: false,
             locks: SnapshotLocks::default(),
-            blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
+            blocking_watch: BlockingWatch::start(db, &backend.row::<String>()?),
             slot_rows: None,
         })
     }
@@ -370,35 +369,10 @@ impl SnapshotReader {
     }
 
     /// Runs a query with a small result under the snapshot, while no table is being read.
-    pub(super) async fn query(
-        &mut self,
-        attempt: &str,
-        sql: &str,
-    ) -> Result<Vec<TextRow>, Failure> {
+    pub(super) async fn query(&mut self, attempt: &str, sql: &str) -> Result<QueryResult, Failure> {
         let sql = self.with_lock_release(sql);
         let rows = self.connection.query(attempt, Doing::Anything, &sql).await;
         rows.map_err(|failure| self.blocking_watch.explain(failure))
-    }
-
-    /// Runs a query under the snapshot, while no table is being read, and returns its first row if it has one.
-    pub(super) async fn optional_row(
-        &mut self,
-        attempt: &str,
-        sql: &str,
-    ) -> Result<Option<NamedRow>, Failure> {
-        let sql = self.with_lock_release(sql);
-        let row = self.connection.query_row(attempt, &sql).await;
-        row.map_err(|failure| self.blocking_watch.explain(failure))
-    }
-
-    /// Runs a query that always returns one row under the snapshot, while no table is being read.
-    pub(super) async fn single_row(
-        &mut self,
-        attempt: &str,
-        sql: &str,
-    ) -> Result<NamedRow, Failure> {
-        let row = self.optional_row(attempt, sql).await?;
-        row.ok_or_else(|| Failure::internal(format!("{attempt}: no row returned")))
     }
 
     fn with_lock_release(&self, sql: &str) -> String {
@@ -477,7 +451,7 @@ impl SnapshotReader {
             let search = cases.join(" ");
             let sql = format!("{RELEASE_LOCKS}; {timeout}; SELECT CASE {search} END");
             let with_rows: Option<usize> = match self.query("search for rows", &sql).await {
-                Ok(rows) => first(&rows, 0).and_then(|index| index.parse().ok()),
+                Ok(result) => result.row()?,
                 Err(failure) if sqlstate(&failure).is_none() => return Err(failure),
                 // A locked or unreadable table must only matter if the sample reaches it, so these are read one by one.
                 Err(_) => {
@@ -535,9 +509,7 @@ impl SnapshotReader {
     /// Those of the table, its partitions and children that have got a new file since the snapshot was taken.
     pub(super) async fn rewritten(&mut self, oid: Oid) -> Result<Vec<Oid>, Failure> {
         let attempt = self.attempt();
-        let rows = self.query(&attempt, &rewritten(oid)).await?;
-        let oids = rows.iter().flatten().flatten();
-        oids.map(|oid| number(&attempt, oid)).collect()
+        self.query(&attempt, &rewritten(oid)).await?.rows()
     }
 
     /// Fails if the table, a partition or a child has got a new file since the snapshot was taken. After

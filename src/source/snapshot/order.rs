@@ -63,7 +63,7 @@ impl SnapshotOrder {
             literal(columns.sequence.as_deref().unwrap_or_default())
         );
         let mut facts: Vec<OrderFacts> = Catalog::new(session)
-            .json("find the order of the outbox's rows", &sql)
+            .rows("find the order of the outbox's rows", &sql)
             .await?;
         let time_of_older_rows = tables
             .iter()

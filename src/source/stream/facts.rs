@@ -92,8 +92,8 @@ impl StreamFacts {
                 self.0.lock().visible = Some(xid);
                 break;
             }
-            let row = session.row(ATTEMPT, &alters(xid, relation.oid)).await?;
-            if row.get(0) == Some("f") {
+            let may_alter: bool = session.row(ATTEMPT, &alters(xid, relation.oid)).await?;
+            if !may_alter {
                 break;
             }
             if visibility.may_await_walpost || Instant::now() >= self.deadline(xid) {

@@ -138,13 +138,13 @@ async fn passed_transactions(
         .chain(publication.schemas.values());
     let xids = members.map(|it| it.xid).chain([publication.xid]);
     let sql = format!(
-        "SELECT to_json(x::text::bigint) FROM pg_replication_slots, unnest('{{{}}}'::xid[]) x \
+        "SELECT x FROM pg_replication_slots, unnest('{{{}}}'::xid[]) x \
          WHERE slot_name = {} AND age(x) NOT BETWEEN 0 AND age(catalog_xmin)",
         Vec::from_iter(xids.map(|it| it.to_string())).join(","),
         literal(&connector.slot.name)
     );
     let passed: Vec<Xid> = catalog
-        .json("read the age of the publication's tables", &sql)
+        .rows("read the age of the publication's tables", &sql)
         .await?;
     Ok(passed.into_iter().collect())
 }

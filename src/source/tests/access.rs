@@ -48,14 +48,14 @@ async fn channel_binding_follows_the_digest_of_the_certificate() {
             let session = both(&database)
                 .await
                 .unwrap_or_else(|f| panic!("{key} {digest}: {f}"));
-            let row = session
+            let is_encrypted: bool = session
                 .row(
                     "t",
                     "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()",
                 )
                 .await
                 .unwrap();
-            assert_eq!(row.get(0), Some("t"));
+            assert!(is_encrypted);
         }
     }
 }

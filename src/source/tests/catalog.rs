@@ -81,7 +81,7 @@ async fn the_model_publishes_what_the_server_lists() {
                     to_jsonb(t) -> 'rowfilter') FROM (SELECT DISTINCT * FROM pg_publication_tables) t \
                     ORDER BY schemaname, tablename";
         let listed: Vec<(String, Option<Vec<String>>, Option<String>)> =
-            catalog.json("test", view).await.unwrap();
+            catalog.rows("test", view).await.unwrap();
         let publication = catalog.publication("p").await.unwrap().unwrap();
         let filters = catalog.row_filters(&publication, &tables).await.unwrap();
         let sent: Vec<_> = tables.iter().filter(|it| publication.sends(it)).collect();

@@ -60,7 +60,7 @@ impl Database {
     async fn wait_until_blocked(&self) {
         let sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
         let waiting = async {
-            while self.migration.number::<u32>("test", sql).await.unwrap() == 0 {
+            while self.migration.row::<u32>("test", sql).await.unwrap() == 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -83,8 +83,11 @@ impl Database {
     }
 
     async fn assert_no_transaction(&self) {
-        let row = self.listing.row("test", "SHOW transaction_isolation").await;
-        assert_eq!(row.unwrap().get(0), Some("read committed"));
+        let row = self
+            .listing
+            .row::<String>("test", "SHOW transaction_isolation")
+            .await;
+        assert_eq!(row.unwrap(), "read committed");
     }
 }
 

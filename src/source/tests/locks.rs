@@ -10,7 +10,7 @@ use super::snapshots::read;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::SourceConnector;
-use crate::postgres::{LockWait, Session, sample_row, sqlstate};
+use crate::postgres::{LockWait, Session, query_sample, sqlstate};
 use crate::source::{
     Catalog, SnapshotReader, TABLES_PER_TRANSACTION, create_in_batches, prepare_publication,
 };
@@ -22,7 +22,7 @@ const WAITING: &str = "pg_locks WHERE NOT granted";
 
 async fn count(session: &Session, rows: &str) -> u64 {
     let sql = format!("SELECT count(*) FROM {rows}");
-    session.number("count", &sql).await.unwrap()
+    session.row("count", &sql).await.unwrap()
 }
 
 async fn wait_for(session: &Session, rows: &str) {
@@ -39,8 +39,8 @@ async fn start_snapshot(connector: &SourceConnector) -> SnapshotReader {
     // Without an imported snapshot, the reader would have none until its first table.
     let exporter = Session::open(&connector.database, "test").await.unwrap();
     let sql = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_export_snapshot()";
-    let name = exporter.row("export a snapshot", sql).await.unwrap();
-    let reader = SnapshotReader::start(&connector.database, connector, name.get(0), at);
+    let name: String = exporter.row("export a snapshot", sql).await.unwrap();
+    let reader = SnapshotReader::start(&connector.database, connector, Some(&name), at);
     let reader = reader.await.unwrap();
     exporter.execute("COMMIT").await.unwrap();
     reader
@@ -206,10 +206,10 @@ async fn a_sample_holds_no_table_while_it_waits_for_another() {
     session.execute(TABLES).await.unwrap();
     migration.execute("BEGIN; LOCK b").await.unwrap();
     let (row, ()) = tokio::join!(
-        sample_row(&session, "sample", "SELECT count(*) FROM a, b"),
+        query_sample(&session, "sample", "SELECT count(*) FROM a, b"),
         finish_late(&migration, "LOCK a")
     );
-    assert_eq!(row.unwrap().get(0), Some("0"));
+    assert_eq!(row.unwrap().row::<u64>().unwrap(), 0);
 }
 
 #[tokio::test]

@@ -219,7 +219,7 @@ async fn the_catalog_version_changes_only_with_ddl_that_can_concern_the_connecto
     let sql = server.session().await;
     sql.execute(OUTBOX).await.unwrap();
     let row = sql.row("test", "SELECT 'outbox'::regclass::oid").await;
-    let oid: Oid = row.unwrap().get(0).unwrap().parse().unwrap();
+    let oid: Oid = row.unwrap();
     let version = async || Catalog::new(&sql).version([oid].into_iter()).await.unwrap();
     for (statement, changes) in [
         ("CREATE PUBLICATION p", true),

@@ -237,7 +237,7 @@ impl Planner<'_> {
                 "SELECT count(*) FROM pg_publication_rel r WHERE prrelid = {} AND to_jsonb(r) ->> 'prqual' IS NOT NULL",
                 plan.oid
             );
-            let filters: u64 = self.session.number("look for row filters", &sql).await?;
+            let filters: u64 = self.session.row("look for row filters", &sql).await?;
             if filters > 1 {
                 return Ok(true);
             }

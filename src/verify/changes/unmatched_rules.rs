@@ -19,11 +19,8 @@ pub(crate) async fn unmatched_rules<'r>(
     tables: &'r TableFilter,
     rules: &'r ColumnRules,
 ) -> Result<Vec<&'r str>, Failure> {
-    let rows = session.rows("list the columns", COLUMNS).await?;
-    let columns = rows
-        .iter()
-        .map(|row| [0_usize, 1, 2].map(|at| row.get(at).unwrap_or_default()));
-    Ok(find(tables, rules, &Vec::from_iter(columns)))
+    let columns = session.rows("list the columns", COLUMNS).await?;
+    Ok(find(tables, rules, &columns))
 }
 
 /// Fails if a rule that hides values matches nothing in the database.
@@ -48,7 +45,7 @@ pub(super) async fn reject(
 fn find<'r>(
     tables: &'r TableFilter,
     rules: &'r ColumnRules,
-    columns: &[[&str; 3]],
+    columns: &[[String; 3]],
 ) -> Vec<&'r str> {
     let masks = rules.mask.iter().chain(&rules.truncate);
     let masks = masks.flat_map(|(_, patterns)| patterns);
@@ -86,7 +83,10 @@ mod tests {
             (["s", "x", "c"], "s.t s.t.c s.t.*"),
             (["x", "t", "c"], "s s.t s.t.c s.t.*"),
         ] {
-            assert_eq!(find(&tables, &rules, &[column]).join(" "), expected);
+            assert_eq!(
+                find(&tables, &rules, &[column.map(str::to_owned)]).join(" "),
+                expected
+            );
         }
     }
 }

@@ -30,13 +30,8 @@ pub(super) async fn wait_for_writers(session: &Session, writers: &[Xid]) -> Resu
     let xids = Vec::from_iter(writers.iter().map(Xid::to_string));
     let sql = RUNNING.replace("$1", &xids.join(","));
     let running = async || {
-        let rows = session.rows("look for open transactions", &sql).await?;
-        Ok(rows.first().map(|row| {
-            (
-                row.get(0).unwrap_or_default().to_owned(),
-                row.get(1) == Some("t"),
-            )
-        }))
+        let open = session.query("look for open transactions", &sql).await?;
+        open.optional_row()
     };
     wait_until_visible(running).await
 }

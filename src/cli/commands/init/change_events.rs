@@ -312,14 +312,14 @@ async fn has_exactly(
         "SELECT pubinsert AND pubupdate AND pubdelete FROM pg_publication WHERE pubname = {}",
         literal(name)
     );
-    let operations = session.row("read the publication", &sql).await?;
+    let has_operations: bool = session.row("read the publication", &sql).await?;
     let is_member = |table: &Table| publication.tables.contains_key(&table.oid);
     let has_same_tables = if comment.is_some() || publication.is_for_schemas() {
         publication.comment.as_deref() == comment
     } else {
         publication.tables.len() == members.len() && members.iter().all(is_member)
     };
-    Ok(Some(operations.get(0) == Some("t") && has_same_tables))
+    Ok(Some(has_operations && has_same_tables))
 }
 
 /// Only the owner can publish a table, or grant access to it.

@@ -20,7 +20,7 @@ use crate::common::table::TableName;
 use crate::common::text::counted;
 use crate::config::Database;
 use crate::postgres::{LockWait, Session, identifier, literal};
-use crate::source::{CLEANUP_AGE_DAYS, Catalog, CleanupParts};
+use crate::source::{CLEANUP_AGE_DAYS, CleanupParts};
 
 const HOURLY: &str = "0 * * * *";
 
@@ -121,11 +121,7 @@ impl Facts {
              JOIN pg_roles job ON job.rolname = coalesce(\
              (SELECT rolname FROM pg_roles o WHERE o.oid = c.relowner AND rolcanlogin), session_user)"
         );
-        let found: Vec<Self> = Catalog::new(session).json(ATTEMPT, &sql).await?;
-        found
-            .into_iter()
-            .next()
-            .ok_or_else(|| Failure::internal(format!("{ATTEMPT}: no row returned")))
+        session.row(ATTEMPT, &sql).await
     }
 
     /// Fails if neither file can be used for the table.

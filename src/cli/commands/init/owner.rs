@@ -86,14 +86,11 @@ pub(super) async fn check(
     owner: &str,
     table: Option<&OutboxTable>,
 ) -> Result<(), Failure> {
-    let sql = format!(
-        "SELECT to_json(rolname) FROM pg_roles WHERE rolname = {}",
-        literal(owner)
-    );
-    let found: Vec<String> = Catalog::new(session)
-        .json("look up the role of --owner", &sql)
-        .await?;
-    if found.is_empty() {
+    let sql = format!("SELECT FROM pg_roles WHERE rolname = {}", literal(owner));
+    if !session
+        .has_rows("look up the role of --owner", &sql)
+        .await?
+    {
         let statement = format!("CREATE ROLE {} LOGIN", identifier(owner));
         return Err(Failure::config(format!(
             "nothing was changed: role {owner:?} of --owner does not exist"
@@ -119,7 +116,7 @@ pub(super) async fn check(
     }
     // From Postgres 16, a member may lack the right to SET ROLE, which a change of the owner needs.
     let sql = format!(
-        "SELECT to_json(statement) FROM (VALUES ({}::name)) named (owner), LATERAL (VALUES \
+        "SELECT statement FROM (VALUES ({}::name)) named (owner), LATERAL (VALUES \
          (format('GRANT %I TO %I', owner, current_user), pg_has_role(owner, 'USAGE') AND pg_has_role(owner, \
          CASE WHEN current_setting('server_version_num')::integer < 160000 THEN 'MEMBER' ELSE 'SET' END)), \
          (format('GRANT CREATE ON SCHEMA %I TO %I', coalesce(current_schema(), 'public'), owner), \
@@ -127,9 +124,7 @@ pub(super) async fn check(
          ) needs (statement, is_met) WHERE NOT is_met",
         literal(owner)
     );
-    let grants: Vec<String> = Catalog::new(session)
-        .json("look up the role of --owner", &sql)
-        .await?;
+    let grants: Vec<String> = session.rows("look up the role of --owner", &sql).await?;
     if grants.is_empty() {
         return Ok(());
     }
@@ -170,7 +165,7 @@ impl Writers {
             literal(&table.name.table)
         );
         let mut found: Vec<Self> = Catalog::new(session)
-            .json("read the outbox's owner", &sql)
+            .rows("read the outbox's owner", &sql)
             .await?;
         found
             .pop()

@@ -125,7 +125,7 @@ fn password_in(secret: &Path) -> Option<Secret> {
 async fn role_is(session: &Session, role: &str, condition: &str) -> Result<bool, Failure> {
     let name = literal(role);
     let sql = format!("SELECT 1 FROM pg_roles r WHERE rolname = {name} AND {condition}");
-    Ok(!session.rows("look up a role", &sql).await?.is_empty())
+    session.has_rows("look up a role", &sql).await
 }
 
 async fn can_read(

@@ -23,9 +23,9 @@ pub(super) struct Schemas {
 
 impl Schemas {
     pub(super) async fn find(session: &Session, names: &[String]) -> Result<Self, Failure> {
-        let sql = "SELECT to_json(nspname) FROM pg_namespace \
+        let sql = "SELECT nspname FROM pg_namespace \
                    WHERE nspname !~ '^pg_' AND nspname <> 'information_schema' ORDER BY nspname";
-        let existing: Vec<String> = Catalog::new(session).json("list the schemas", sql).await?;
+        let existing: Vec<String> = session.rows("list the schemas", sql).await?;
         if let Some(name) = names.iter().find(|name| !existing.contains(name)) {
             return Err(Failure::config(format!(
                 "there is no schema {name:?} for user tables; create it first, or give --schema \
@@ -154,11 +154,11 @@ impl Schemas {
             return Ok(None);
         }
         let of_publication = format!(
-            "SELECT to_json(pg_get_userbyid(pubowner)) FROM pg_publication WHERE pubname = {}",
+            "SELECT pg_get_userbyid(pubowner) FROM pg_publication WHERE pubname = {}",
             literal(publication)
         );
-        let owners: Vec<String> = Catalog::new(session)
-            .json("read the publication's owner", &of_publication)
+        let owners: Vec<String> = session
+            .rows("read the publication's owner", &of_publication)
             .await?;
         let owned_by = match owners.first() {
             Some(owner) => format!(", which belongs to {}", identifier(owner)),
@@ -196,11 +196,11 @@ impl Schemas {
 /// `public` since Postgres 15, stands for the database's owner.
 async fn ordinary_roles(session: &Session, oids: &str) -> Result<Vec<String>, Failure> {
     let sql = format!(
-        "SELECT to_json(rolname) FROM pg_roles WHERE NOT rolsuper AND oid IN (\
+        "SELECT rolname FROM pg_roles WHERE NOT rolsuper AND oid IN (\
          SELECT CASE pg_get_userbyid(id) WHEN 'pg_database_owner' THEN datdba ELSE id END \
          FROM ({oids}) owners (id), pg_database WHERE datname = current_database())"
     );
-    Catalog::new(session).json("read the owners", &sql).await
+    session.rows("read the owners", &sql).await
 }
 
 /// An expression for exactly this name. A list would trim a leading space.

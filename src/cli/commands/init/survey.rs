@@ -69,27 +69,27 @@ pub(super) async fn rights(
     // The new role needs a grant on the table, and a publication that it cannot create itself.
     let sql = "SELECT rolsuper OR rolcreaterole, has_database_privilege(current_database(), 'CREATE'), \
                coalesce(current_schema(), 'public') FROM pg_roles WHERE rolname = current_user";
-    let row = session.row("read the role's privileges", sql).await?;
+    let (may_create_role, may_create, schema): (bool, bool, String) =
+        session.row("read the role's privileges", sql).await?;
     let table = match table {
         Some(table) => Catalog::new(session).table_named(&table.label()).await?,
         None => None,
     };
     let role = free(session, ROLE, "rolname FROM pg_roles").await?;
-    let can_publish =
-        (stream.published || row.get(1) == Some("t")) && table.is_none_or(|table| table.owned);
+    let can_publish = (stream.published || may_create) && table.is_none_or(|table| table.owned);
     let is_neon = Server::new(session).is_neon().await;
     Ok(Rights {
         can_publish,
         is_neon,
         can_create_role: can_publish
             && !is_neon
-            && row.get(0) == Some("t")
+            && may_create_role
             && replication_grant(session, &role, false).await?.is_some(),
         role,
         is_reused: false,
         can_read: false,
         replication_grant: None,
-        schema: row.get(2).unwrap_or_default().to_owned(),
+        schema,
     })
 }
 
@@ -229,9 +229,7 @@ async fn publication_of(
 }
 
 async fn slots(session: &Session) -> Result<Vec<String>, Failure> {
-    let rows = session.rows("look for slots of the outbox", SLOTS).await?;
-    let names = rows.iter().filter_map(|row| row.get(0));
-    Ok(names.map(str::to_owned).collect())
+    session.rows("look for slots of the outbox", SLOTS).await
 }
 
 /// The slot to take over; `None` for a new one.
@@ -252,13 +250,10 @@ fn which(slots: &[String], dialogue: &mut Dialogue) -> Result<Option<String>, Fa
 /// `name`, or else the first of `name_2`, `name_3`, … that the catalog does not have.
 async fn free(session: &Session, name: &str, catalog: &str) -> Result<String, Failure> {
     let sql = format!("SELECT {catalog}");
-    let rows = session.rows("find an unused name", &sql).await?;
-    let taken: Vec<&str> = rows.iter().filter_map(|row| row.get(0)).collect();
+    let taken: Vec<String> = session.rows("find an unused name", &sql).await?;
     let others = (2..).map(|number| format!("{name}_{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(others);
-    Ok(names
-        .find(|name| !taken.contains(&name.as_str()))
-        .unwrap_or_default())
+    Ok(names.find(|name| !taken.contains(name)).unwrap_or_default())
 }
 
 /// The name of a connector with a row filter. Connectors with other rows must share neither offsets nor

@@ -1,10 +1,12 @@
 //! Looks for signs that old rows leave an outbox table. Reads statistics and a bounded sample.
 
+use serde::Deserialize;
+
 use super::ComparedTable;
 use super::query::column_or_null;
 use crate::common::error::Failure;
 use crate::common::table::{Oid, TableName};
-use crate::postgres::{Session, literal, sample_row};
+use crate::postgres::{Session, literal, query_sample};
 
 /// Whether the cutoff in a schema's `walpost_cleanup` is that of its table with this name. The row names no
 /// table, because every release of `sql/cleanup.sql` cleans only this one.
@@ -12,7 +14,7 @@ pub(crate) fn has_cutoff(table: &str) -> bool {
     table == "outbox"
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
 pub(crate) struct CleanupSigns {
     pub(crate) has_rows: bool,
     /// The age of the oldest sampled row; `None` without a time column.
@@ -22,11 +24,12 @@ pub(crate) struct CleanupSigns {
     pub(crate) inserted: f64,
     /// `sql/cleanup.sql` is installed for the table.
     pub(crate) is_installed: bool,
+    #[serde(skip)]
     pub(crate) last_run: Option<CleanupRun>,
 }
 
 /// A run of `sql/cleanup.sql` that has recorded a cutoff.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct CleanupRun {
     pub(crate) days_ago: f64,
     pub(crate) cutoff_age_days: f64,
@@ -41,7 +44,8 @@ impl CleanupSigns {
         let cutoffs = TableName::new(&table.state.name.schema, "walpost_cleanup").quoted();
         let oids: Vec<String> = table.members.keys().map(Oid::to_string).collect();
         let sql = format!(
-            "SELECT found, {} AS oldest_days, deleted, inserted, to_regclass({}) AS cutoffs \
+            "SELECT found > 0 AS has_rows, {} AS oldest_days, coalesce(deleted, 0) AS deleted, \
+             coalesce(inserted, 0) AS inserted, to_regclass({}) IS NOT NULL AS is_installed \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
              (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)) \
              FROM unnest('{{{}}}'::oid[]) o) a (deleted, inserted)",
@@ -51,32 +55,18 @@ impl CleanupSigns {
             table.source(),
             oids.join(",")
         );
-        let row = sample_row(session, &attempt, &sql).await?;
-        let value = |column: &str| row.get(column).and_then(|text| text.parse::<f64>().ok());
-        let mut signs = Self {
-            has_rows: value("found") > Some(0.0),
-            oldest_days: value("oldest_days"),
-            deleted: value("deleted").unwrap_or_default(),
-            inserted: value("inserted").unwrap_or_default(),
-            is_installed: row.get("cutoffs").is_some() && has_cutoff(&table.state.name.table),
-            last_run: None,
-        };
+        let mut signs: Self = query_sample(session, &attempt, &sql).await?.row()?;
+        signs.is_installed &= has_cutoff(&table.state.name.table);
         if signs.is_installed {
             let sql = format!(
-                "SELECT {} AS days_ago, {} AS cutoff_age_days FROM {cutoffs}",
+                "SELECT {} AS days_ago, {} AS cutoff_age_days FROM {cutoffs} \
+                 HAVING count(recorded_at) > 0 AND count(cutoff) > 0",
                 days("max(recorded_at)"),
                 days("max(cutoff)")
             );
-            let row = sample_row(session, &attempt, &sql).await?;
-            let value = |column: &str| row.get(column).and_then(|text| text.parse().ok());
-            if let Some(days_ago) = value("days_ago")
-                && let Some(cutoff_age_days) = value("cutoff_age_days")
-            {
-                signs.last_run = Some(CleanupRun {
-                    days_ago,
-                    cutoff_age_days,
-                });
-            }
+            signs.last_run = query_sample(session, &attempt, &sql)
+                .await?
+                .optional_row()?;
         }
         Ok(signs)
     }

@@ -109,7 +109,7 @@ impl CleanupParts {
             names.join(", ")
         );
         let found: Vec<(String, Self)> = Catalog::new(session)
-            .json("look for the objects of the cleanup", &sql)
+            .rows("look for the objects of the cleanup", &sql)
             .await?;
         Ok(found.into_iter().collect())
     }

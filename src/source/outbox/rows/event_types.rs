@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::ComparedTable;
 use crate::common::error::Failure;
-use crate::postgres::{Session, identifier, literal, sample_rows};
+use crate::postgres::{Session, identifier, literal, query_sample};
 use crate::source::outbox::discovery::event_type_column;
 
 impl ComparedTable {
@@ -30,12 +30,9 @@ impl ComparedTable {
             "SELECT {id}::text AS id, {event_type}::text AS event_type FROM {} WHERE {id} IN ({ids})",
             self.state.qualified()
         );
-        let rows = sample_rows(session, "read the types of events", &sql).await?;
-        let pairs = rows
-            .iter()
-            .filter_map(|row| row.get("id").zip(row.get("event_type")));
-        Ok(pairs
-            .map(|(id, it)| (id.to_owned(), it.to_owned()))
-            .collect())
+        let result = query_sample(session, "read the types of events", &sql).await?;
+        let rows: Vec<(String, Option<String>)> = result.rows()?;
+        let types = rows.into_iter().filter_map(|(id, name)| Some((id, name?)));
+        Ok(types.collect())
     }
 }

@@ -164,14 +164,15 @@ impl OutboxReader {
                  AS shared_buffers, \
                current_setting('server_version_num')::int >= 140000 AS hashes_lists"
         );
-        let row = snapshot.single_row(ATTEMPT, &sql).await?;
+        let (xmax, time_ms, has_commit_times, shared_buffers, hashes_lists) =
+            snapshot.query(ATTEMPT, &sql).await?.row()?;
         Ok(Self {
             lsn: at.lsn(),
-            xmax: row.number("xmax")?,
-            time_ms: row.number("time_ms")?,
-            has_commit_times: row.is_true("has_commit_times")?,
-            shared_buffers: row.number("shared_buffers")?,
-            hashes_lists: row.is_true("hashes_lists")?,
+            xmax,
+            time_ms,
+            has_commit_times,
+            shared_buffers,
+            hashes_lists,
             snapshot,
             waiting: VecDeque::new(),
             current: None,

@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
+
 use super::query::column_or_null;
 use super::{BlockRange, ComparedTable, Condition, OutboxReader};
 use crate::common::error::Failure;
 use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid};
 use crate::offset::{ChangeCounts, RowChecksum};
-use crate::postgres::{NamedRow, Session, epoch_microseconds, identifier, literal, number};
+use crate::postgres::{QueryResult, Session, epoch_microseconds, identifier, literal};
 
 /// A range of blocks is wide if `shared_buffers` is less than this many times as large.
 const BUFFERS_PER_RANGE: u64 = 32;
@@ -37,6 +39,21 @@ pub(crate) struct TableSurvey {
     pub(crate) duration: Duration,
 }
 
+#[derive(Deserialize)]
+struct SurveyRow {
+    duration_us: i64,
+    all_rows: u64,
+    selected_rows: u64,
+    first_block: Option<u32>,
+    last_block: Option<u32>,
+    oldest_age: Option<i64>,
+    settled_rows: u64,
+    newest_age: Option<i64>,
+    newest_us: Option<i128>,
+    dated_rows: u64,
+    time_column_xid: Option<Xid>,
+}
+
 impl OutboxReader {
     /// A condition for the rows whose `xmin` is in `from..to`. It selects more rows if an id is too old to
     /// compare.
@@ -61,7 +78,7 @@ impl OutboxReader {
         selected: &Condition,
         settled: FullXid,
         counted: &[(&str, Condition)],
-    ) -> Result<(TableSurvey, NamedRow), Failure> {
+    ) -> Result<(TableSurvey, QueryResult), Failure> {
         let attempt = format!("scan table {} for new rows", table.label);
         let mut counts = String::new();
         for (name, rows) in counted {
@@ -93,37 +110,32 @@ impl OutboxReader {
             oid = table.oid(),
             source = table.source(),
         );
-        let row = self.snapshot.single_row(&attempt, &sql).await?;
+        let result = self.snapshot.query(&attempt, &sql).await?;
+        let row: SurveyRow = result.row()?;
         self.snapshot.verify_not_rewritten(table.oid()).await?;
         let xid_of_age = |age: i64| self.xmax.earlier_by(age);
-        let all: u64 = row.number("all_rows")?;
-        let dated: u64 = row.number("dated_rows")?;
-        let newest_xid = row.optional_number("newest_age")?.map(xid_of_age);
-        let time_column_xid: Option<Xid> = row.optional_number("time_column_xid")?;
-        let duration_us = row.text("duration_us")?.unwrap_or_default();
+        let newest_xid = row.newest_age.map(xid_of_age);
         let blocks = BlockRange {
-            first: row.optional_number("first_block")?.unwrap_or(0),
-            last: row.optional_number("last_block")?.unwrap_or(0),
+            first: row.first_block.unwrap_or(0),
+            last: row.last_block.unwrap_or(0),
         };
         let width = (u64::from(blocks.last - blocks.first) + 1) * table.member_count() as u64;
         let survey = TableSurvey {
             // The clock may have stepped back.
-            duration: Duration::from_micros(duration_us.parse().unwrap_or(0)),
-            all,
-            selected: row.number("selected_rows")?,
+            duration: Duration::from_micros(row.duration_us.try_into().unwrap_or(0)),
+            all: row.all_rows,
+            selected: row.selected_rows,
             blocks,
             is_wide: width > self.shared_buffers / BUFFERS_PER_RANGE,
-            oldest_xid: row.optional_number("oldest_age")?.map(xid_of_age),
-            settled: row.number("settled_rows")?,
+            oldest_xid: row.oldest_age.map(xid_of_age),
+            settled: row.settled_rows,
             newest_xid: newest_xid.filter(|xid| *xid > FullXid::ZERO),
             // No row is later than infinity.
-            newest_us: row
-                .text("newest_us")?
-                .map(|text| text.parse().unwrap_or(i64::MAX)),
-            has_null_time: table.columns.time.is_some() && dated < all,
-            time_column_xid: time_column_xid.map(|xid| self.widen_xid(xid)),
+            newest_us: row.newest_us.map(|us| us.try_into().unwrap_or(i64::MAX)),
+            has_null_time: table.columns.time.is_some() && row.dated_rows < row.all_rows,
+            time_column_xid: row.time_column_xid.map(|xid| self.widen_xid(xid)),
         };
-        Ok((survey, row))
+        Ok((survey, result))
     }
 
     /// The checksum of the published columns in any one of the `rows`; `None` if there is no such row.
@@ -140,11 +152,8 @@ impl OutboxReader {
             table.source(),
             rows.sql(table)
         );
-        let Some(row) = self.snapshot.optional_row(&attempt, &sql).await? else {
-            return Ok(None);
-        };
-        let hash = row.number("hash")?;
-        Ok(Some(RowChecksum { columns, hash }))
+        let hash = self.snapshot.query(&attempt, &sql).await?.optional_row()?;
+        Ok(hash.map(|hash| RowChecksum { columns, hash }))
     }
 
     /// Whether one of the `rows` has this result of [`OutboxReader::row_checksum`]. Columns that were added since do
@@ -181,17 +190,12 @@ pub(crate) async fn counted_changes(
     const ATTEMPT: &str = "read table statistics";
     let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = format!(
-        "SELECT pg_is_in_recovery() AS is_standby, coalesce(sum(pg_stat_get_tuples_updated(o)), 0) AS updates, \
-         coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) AS deletes FROM unnest('{{{}}}'::oid[]) o",
+        "SELECT coalesce(sum(pg_stat_get_tuples_updated(o)), 0) AS updates, \
+         coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) AS deletes FROM unnest('{{{}}}'::oid[]) o \
+         HAVING NOT pg_is_in_recovery()",
         oids.join(",")
     );
-    let row = session.row(ATTEMPT, &sql).await?;
-    let count = |column: &str| number(ATTEMPT, row.get(column).unwrap_or_default());
-    let counts = ChangeCounts {
-        updates: count("updates")?,
-        deletes: count("deletes")?,
-    };
-    Ok((row.get("is_standby") == Some("f")).then_some(counts))
+    session.query(ATTEMPT, &sql).await?.optional_row()
 }
 
 /// The size of these tables at their last vacuum or analysis, without indexes and TOAST. Unlike `pg_relation_size`,
@@ -203,7 +207,7 @@ pub(crate) async fn estimated_bytes(session: &Session, tables: &[Oid]) -> Result
          FROM pg_class WHERE oid = ANY ('{{{}}}'::oid[])",
         oids.join(",")
     );
-    session.number("read the size of the outbox", &sql).await
+    session.row("read the size of the outbox", &sql).await
 }
 
 /// The number of deleted rows of these tables in the server's statistics. `None` on a standby, which counts

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use serde::Deserialize;
+
 use super::OutboxReader;
 use super::cleanup::has_cutoff;
 use super::columns::RowColumns;
@@ -12,9 +14,7 @@ use crate::common::log::LogCode;
 use crate::common::table::{Oid, TableName};
 use crate::common::xid::{FullXid, Xid};
 use crate::config::{RecoveryOptions, Router, SourceConnector};
-use crate::postgres::{
-    LockWait, Session, epoch_microseconds, identifier, literal, number, sample_row, sample_rows,
-};
+use crate::postgres::{LockWait, Session, epoch_microseconds, identifier, literal, query_sample};
 use crate::source::catalog::{Catalog, Publication, Table, changes};
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
@@ -58,6 +58,7 @@ pub(crate) enum RowFilters {
 }
 
 /// How many of a table's latest rows a recovery could sort by their version column, and how many it could not.
+#[derive(Deserialize)]
 pub(crate) struct VersionSample {
     pub(crate) sortable: u64,
     /// The number of rows whose version is NULL, or is repeated within their key.
@@ -216,17 +217,13 @@ impl ComparedTable {
             "SELECT count(id) > count(DISTINCT id) AS is_shared FROM (SELECT NULL::text{}) r (id)",
             rows.collect::<String>()
         );
-        Ok(session
-            .row("look for rows with the same id", &sql)
-            .await?
-            .get("is_shared")
-            == Some("t"))
+        session.row("look for rows with the same id", &sql).await
     }
 
     /// How many rows with the ids in this array are unsent; 0 without an unsent condition.
     pub(crate) async fn count_unsent(&self, session: &Session, ids: &str) -> Result<u64, Failure> {
         match self.unsent_count_query(ids) {
-            Some((attempt, sql)) => session.number(&attempt, &sql).await,
+            Some((attempt, sql)) => session.row(&attempt, &sql).await,
             None => Ok(0),
         }
     }
@@ -238,7 +235,7 @@ impl ComparedTable {
         wait: LockWait,
     ) -> Result<(), Failure> {
         if let Some((attempt, sql)) = self.unsent_count_query("{}") {
-            wait.rows(session, &attempt, &sql).await?;
+            wait.query(session, &attempt, &sql).await?;
         }
         Ok(())
     }
@@ -268,11 +265,9 @@ impl ComparedTable {
             column_or_null(&self.columns.route, "text"),
             self.source()
         );
-        let rows = sample_rows(session, &format!("sample table {}", self.label), &sql).await?;
-        Ok(rows
-            .iter()
-            .filter_map(|row| Some(row.get("route")?.to_owned()))
-            .collect())
+        let result = query_sample(session, &format!("sample table {}", self.label), &sql).await?;
+        let routes: Vec<Option<String>> = result.rows()?;
+        Ok(routes.into_iter().flatten().collect())
     }
 
     /// How many of the latest 1,000 rows a recovery could sort by version, and how many it could not,
@@ -293,12 +288,7 @@ impl ComparedTable {
             self.source()
         );
         let attempt = format!("sample the versions of table {}", self.label);
-        let row = sample_row(session, &attempt, &sql).await?;
-        let count = |column: &str| number(&attempt, row.get(column).unwrap_or_default());
-        Ok(VersionSample {
-            sortable: count("sortable")?,
-            unsortable: count("unsortable")?,
-        })
+        query_sample(session, &attempt, &sql).await?.row()
     }
 
     /// Whether one of the latest 1,000 rows has NULL in the sequence column. That takes a scan, so it is not
@@ -322,7 +312,7 @@ impl ComparedTable {
             self.source()
         );
         let attempt = format!("sample the sequence column of table {}", self.label);
-        Ok(sample_row(session, &attempt, &sql).await?.get("has_null") == Some("t"))
+        query_sample(session, &attempt, &sql).await?.row()
     }
 
     /// Fails unless the role sees every row, and the configured columns exist.
@@ -479,12 +469,11 @@ impl OutboxReader {
             table.source(),
             Condition::IdIn(vec![id.to_owned()]).sql(table)
         );
-        let Some(row) = self.snapshot.optional_row(&attempt, &sql).await? else {
-            return Ok(None);
-        };
-        Ok(Some(FoundRow {
-            xid: self.widen_xid(row.number("xmin")?),
-            time_us: row.text("time_us")?.and_then(|text| text.parse().ok()),
+        let row: Option<(Xid, Option<i128>)> =
+            self.snapshot.query(&attempt, &sql).await?.optional_row()?;
+        Ok(row.map(|(xid, time_us)| FoundRow {
+            xid: self.widen_xid(xid),
+            time_us: time_us.and_then(|us| us.try_into().ok()),
         }))
     }
 
@@ -511,16 +500,14 @@ impl OutboxReader {
     ) -> Result<TableActivity, Failure> {
         let all: Vec<Oid> = table.members.keys().copied().collect();
         let sql = changes::activity(members.unwrap_or(&all));
-        let row = self
-            .snapshot
-            .single_row("read table statistics", &sql)
-            .await?;
-        let xid: Option<Xid> = row.optional_number("replaced_by")?;
+        let result = self.snapshot.query("read table statistics", &sql).await?;
+        let row: (Option<bool>, Option<bool>, Option<Xid>, Option<i64>) = result.row()?;
+        let (has_deletes, has_updates, xid, reset_us) = row;
         Ok(TableActivity {
-            has_deletes: row.is_true("has_deletes")?,
-            has_updates: row.is_true("has_updates")?,
+            has_deletes: has_deletes == Some(true),
+            has_updates: has_updates == Some(true),
             replaced_by: xid.map(|xid| self.widen_xid(xid)),
-            reset_us: row.optional_number("reset_us")?,
+            reset_us,
         })
     }
 
@@ -542,7 +529,6 @@ impl OutboxReader {
             "SET LOCAL row_security = off; SELECT {} AS cutoff_us FROM {name}; SET LOCAL row_security = on",
             epoch_microseconds("max(cutoff)")
         );
-        let row = self.snapshot.single_row(ATTEMPT, &sql).await?;
-        row.optional_number("cutoff_us")
+        self.snapshot.query(ATTEMPT, &sql).await?.row()
     }
 }

@@ -40,7 +40,7 @@ impl CatalogColumn {
              THEN a.xmin::text::bigint END) FROM pg_attribute a WHERE attrelid = {oid} AND attnum > 0 ORDER BY attnum"
         );
         Catalog::new(session)
-            .json("read the table's columns", &sql)
+            .rows("read the table's columns", &sql)
             .await
     }
 }

@@ -28,7 +28,6 @@ use crate::source::Visibility;
 use crate::source::incremental::{WalEnd, is_transient};
 use crate::source::row::Relation;
 use crate::source::row_access::{self, Key};
-use crate::source::slot::replication::first;
 
 const ATTEMPT: &str = "read the large values that an update omits";
 
@@ -254,8 +253,9 @@ impl ValueReader {
             exclusive_locks([relation.oid].into_iter())
         );
         let connection = self.connect().await?;
-        let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
-        let session = match first(&rows, 0) {
+        let result = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+        // A prepared transaction has no pid.
+        let session = match result.optional_row::<Option<i32>>()?.flatten() {
             Some(pid) => format!("the session with pid {pid}"),
             None => "another session".to_owned(),
         };
@@ -290,8 +290,8 @@ impl ValueReader {
         loop {
             let was_connected = self.connection.is_some();
             let connection = self.connect().await?;
-            let rows = match connection.query(ATTEMPT, Doing::Anything, &sql).await {
-                Ok(rows) => rows,
+            let commits = match connection.query(ATTEMPT, Doing::Anything, &sql).await {
+                Ok(result) => Visibility::from_result(&result)?,
                 // An idle connection may have been closed long ago.
                 Err(_) if was_connected => {
                     self.connection = None;
@@ -299,9 +299,6 @@ impl ValueReader {
                 }
                 Err(failure) => return Err(failure),
             };
-            let snapshot = first(&rows, 0).unwrap_or_default();
-            let [is_standby, may_await_walpost] = [1, 2].map(|at| first(&rows, at) == Some("t"));
-            let commits = Visibility::parse(snapshot, is_standby, may_await_walpost)?;
             if commits.may_await_walpost || !commits.hides(awaited) {
                 return Ok(commits);
             }

@@ -62,8 +62,8 @@ impl ValueStatement {
         let oid = relation.oid;
         // Read first, so that a change during the other queries leads to another statement.
         let sql = format!("SELECT {}", version(oid));
-        let row = session.row("read the table's definition", &sql).await?;
-        let defined = literal(row.get(0).unwrap_or_default());
+        let defined: String = session.row("read the table's definition", &sql).await?;
+        let defined = literal(&defined);
         let publication = catalog.publication_for_table(connector, oid).await?;
         let tables = catalog.tables(&[oid]).await?;
         let Some(table) = tables.first() else {

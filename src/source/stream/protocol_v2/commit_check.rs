@@ -92,8 +92,8 @@ impl CommitCheck {
 
 /// Whether the query returns true, as opposed to false, NULL or no row.
 async fn holds(session: &Session, query: &str) -> Result<bool, Failure> {
-    let row = session.row(ATTEMPT, &format!("SELECT ({query})")).await?;
-    Ok(row.get(0) == Some("t"))
+    let sql = format!("SELECT ({query})");
+    session.query(ATTEMPT, &sql).await?.is_true()
 }
 
 /// A query for whether no later transaction id has aborted, and so no subtransaction of `xid`.

@@ -24,7 +24,7 @@ use crate::common::log::LogCode;
 use crate::common::lsn::Lsn;
 use crate::config::SourceConnector;
 use crate::outbound::credentials::CredentialSource;
-use crate::postgres::{Connection, NEWEST_TESTED_MAJOR, ServerIdentity, Session, literal, number};
+use crate::postgres::{Connection, NEWEST_TESTED_MAJOR, ServerIdentity, Session, literal};
 use crate::source::{Replication, ReplicationSlot, SetupLock, StartOptions};
 
 /// How often a fallback checks whether it can end.
@@ -154,9 +154,7 @@ impl ProtocolSwitch {
             "SELECT restart_lsn, confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = {}",
             literal(&self.options.slot)
         );
-        let row = self.session().await?.row(ATTEMPT, &sql).await?;
-        let lsn = |column| number(ATTEMPT, row.get(column).unwrap_or_default());
-        Ok((lsn(0)?, lsn(1)?))
+        self.session().await?.row(ATTEMPT, &sql).await
     }
 
     /// The reason why a committed transaction must be read again, if there is one.

@@ -18,7 +18,7 @@ const ATTEMPT: &str = "look for attached partitions";
 const NOTICED_SINCE: u32 = 15;
 
 /// Those of `$1` that were not created as partitions, or have such an ancestor. Attaching rewrites all attributes.
-const ATTACHED: &str = "SELECT to_json(tree.oid::bigint) FROM $1 WHERE EXISTS (\
+const ATTACHED: &str = "SELECT tree.oid FROM $1 WHERE EXISTS (\
     SELECT FROM unnest(lineage) a (relid) JOIN pg_class p ON p.oid = a.relid AND p.relispartition \
     JOIN pg_depend d ON classid = 'pg_type'::regclass AND objid = p.reltype AND deptype = 'i' \
     WHERE NOT EXISTS (SELECT FROM pg_attribute \
@@ -26,7 +26,7 @@ const ATTACHED: &str = "SELECT to_json(tree.oid::bigint) FROM $1 WHERE EXISTS (\
 
 /// Those of `$1` that never had a change: they are empty, and were neither truncated nor vacuumed. Postgres 13
 /// does not show the latter, so it has none.
-const UNUSED: &str = "SET LOCAL lock_timeout = '100ms'; SELECT to_json(oid::bigint) FROM pg_class WHERE \
+const UNUSED: &str = "SET LOCAL lock_timeout = '100ms'; SELECT oid FROM pg_class WHERE \
     CASE WHEN oid = ANY ($1) AND relfilenode = oid AND reltuples < 0 THEN pg_relation_size(oid) = 0 END";
 
 #[derive(Debug, Clone, Default)]
@@ -56,7 +56,7 @@ impl AttachedPartitions {
             return Ok(Self::default());
         }
         let sql = ATTACHED.replace("$1", &lineages(&leaves));
-        let attached: Vec<Oid> = Catalog::new(session).json(ATTEMPT, &sql).await?;
+        let attached: Vec<Oid> = Catalog::new(session).rows(ATTEMPT, &sql).await?;
         let attached: HashSet<Oid> = attached.into_iter().collect();
         let leaves = leaves.into_iter().filter(|it| attached.contains(&it.oid));
         Ok(Self {
@@ -74,14 +74,14 @@ impl AttachedPartitions {
         // A size needs a lock. Without it, each partition may have had changes.
         let sql = UNUSED.replace("$1", &oid_array(self.labels.keys().copied()));
         let unused: Vec<Oid> = Catalog::new(session)
-            .json(ATTEMPT, &sql)
+            .rows(ATTEMPT, &sql)
             .await
             .unwrap_or_default();
         for oid in unused {
             self.labels.remove(&oid);
         }
         self.before = session
-            .number(ATTEMPT, "SELECT pg_current_wal_lsn() - '0/0'")
+            .row(ATTEMPT, "SELECT pg_current_wal_lsn() - '0/0'")
             .await?;
         Ok(())
     }

@@ -133,7 +133,7 @@ impl DefinitionRows {
         let sql = STORAGE.replace("$1", &oid_array(parts.map(|it| it.oid)));
         let sql = sql.replace("$2", &oid_array(senders.iter().map(oldest_part)));
         let sql = sql.replace("$3", &oid_array(senders.iter().map(|table| table.oid)));
-        let storage: Vec<Storage> = catalog.json("look for added columns", &sql).await?;
+        let storage: Vec<Storage> = catalog.rows("look for added columns", &sql).await?;
         let types = catalog.types_of(senders).await?;
         let members = catalog.type_members(senders).await?;
         Ok(Self {

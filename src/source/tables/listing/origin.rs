@@ -69,7 +69,7 @@ pub(super) async fn read_origins(
         HISTORY.replace("$1", &literal(&publication.name)),
         lineages(&parts)
     );
-    let histories: Vec<History> = catalog.json("look for new tables", &sql).await?;
+    let histories: Vec<History> = catalog.rows("look for new tables", &sql).await?;
     let parts: HashMap<Oid, &Table> = parts.into_iter().map(|it| (it.oid, it)).collect();
     let origins = histories
         .iter()

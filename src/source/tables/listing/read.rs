@@ -106,7 +106,7 @@ impl CatalogRows {
         // Before the snapshot, so that the count has no update that the listing lacks.
         let update_count = Catalog::new(session).update_count().await?;
         let transaction = ReadTransaction::begin(session, ATTEMPT).await?;
-        let newest_oid = session.number(ATTEMPT, NEWEST_OID).await?;
+        let newest_oid = session.row(ATTEMPT, NEWEST_OID).await?;
         let fresh;
         let listing = if let Some(checked) = stream.and_then(|it| it.checked)
             && checked.is_current(session).await?

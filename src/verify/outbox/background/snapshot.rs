@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::VerificationRequest;
@@ -66,8 +67,9 @@ pub(super) struct Part {
 }
 
 /// Row counts from the scan of a table, which reveal deletes, truncations and restores.
-#[derive(Default)]
+#[derive(Default, Deserialize)]
 pub(super) struct PartRows {
+    kept_in_proof: u64,
     /// The number of rows whose `xmin` is below the position that the previous verification run
     /// reached.
     pub(super) kept: u64,
@@ -251,15 +253,10 @@ impl Snapshot {
             let surveying = reader.survey(&part.table, &part.selected, window.settled, &counted);
             let (survey, counts) = surveying.await?;
             part.survey = survey;
-            part.rows = PartRows {
-                kept: counts.number("kept")?,
-                restored: counts.number("restored")?,
-                before_replacement: counts.number("before_replacement")?,
-                witnesses: counts.number("witnesses")?,
-            };
+            part.rows = counts.row()?;
             self.survey_time += survey.duration;
             census.kept += part.rows.kept;
-            census.kept_in_proof += counts.number::<u64>("kept_in_proof")?;
+            census.kept_in_proof += part.rows.kept_in_proof;
             census.settled += survey.settled;
             census.unsettled += survey.all - survey.settled;
             census.newest_us = census.newest_us.max(survey.newest_us);

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
 use tracing::debug;
 
 use crate::common::error::Failure;
 use crate::common::table::Oid;
 use crate::offset::{DeleteStatistics, Own, Ownership};
-use crate::postgres::{Session, number};
+use crate::postgres::Session;
 
 const ATTEMPT: &str = "count the deletes from the outbox";
 
@@ -31,6 +32,15 @@ const COUNTED: &str = "WITH RECURSIVE member (outbox, cleanup, oid) AS (\
     GROUP BY outbox, cleanup) t ON true \
     WHERE NOT pg_is_in_recovery() AND current_setting('track_counts')::boolean";
 
+/// A row of [`COUNTED`].
+#[derive(Deserialize)]
+struct DeletesRow {
+    reset_us: i64,
+    outbox: Option<Oid>,
+    cleanup: Option<String>,
+    deleted: Option<u64>,
+}
+
 /// Reads the deletes from the outbox `tables` that their cleanups have not recorded. `None` if the server counts no
 /// deletes, as on a standby.
 pub(crate) async fn read_deletes(
@@ -39,20 +49,20 @@ pub(crate) async fn read_deletes(
 ) -> Result<Option<DeleteStatistics>, Failure> {
     let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = COUNTED.replace("{tables}", &oids.join(","));
-    let rows = session.rows(ATTEMPT, &sql).await?;
-    let Some(reset) = rows.first().and_then(|row| row.get("reset_us")) else {
+    let rows: Vec<DeletesRow> = session.rows(ATTEMPT, &sql).await?;
+    let Some(first) = rows.first() else {
         return Ok(None);
     };
     let mut total = 0;
     let mut unexplained = BTreeMap::<Oid, i64>::new();
     let mut recorded = Vec::new();
     for row in &rows {
-        let (Some(table), Some(deleted)) = (row.get("outbox"), row.get("deleted")) else {
+        let (Some(table), Some(deleted)) = (row.outbox, row.deleted) else {
             continue;
         };
-        total += number::<u64>(ATTEMPT, deleted)?;
-        unexplained.insert(number(ATTEMPT, table)?, number(ATTEMPT, deleted)?);
-        if let Some(cleanup) = row.get("cleanup") {
+        total += deleted;
+        unexplained.insert(table, deleted.cast_signed());
+        if let Some(cleanup) = &row.cleanup {
             // The table of an earlier release lacks the column.
             recorded.push(format!(
                 "SELECT {table}::oid AS outbox, to_jsonb(c) ->> 'deleted' AS deleted FROM {cleanup} c"
@@ -63,16 +73,15 @@ pub(crate) async fn read_deletes(
     if !recorded.is_empty() {
         let recorded = recorded.join(" UNION ALL ");
         let sql = format!("SET LOCAL lock_timeout = '100ms'; {recorded}");
-        for row in session.rows(ATTEMPT, &sql).await? {
-            if let (Some(table), Some(deleted)) = (row.get("outbox"), row.get("deleted")) {
-                let count = unexplained.entry(number(ATTEMPT, table)?).or_default();
-                *count -= number::<i64>(ATTEMPT, deleted)?;
+        for (table, deleted) in session.rows::<(_, Option<i64>)>(ATTEMPT, &sql).await? {
+            if let Some(deleted) = deleted {
+                *unexplained.entry(table).or_default() -= deleted;
             }
         }
     }
     unexplained.retain(|_, count| *count != 0);
     Ok(Some(DeleteStatistics {
-        reset_us: number(ATTEMPT, reset)?,
+        reset_us: first.reset_us,
         total,
         unexplained,
     }))

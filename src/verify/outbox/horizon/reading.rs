@@ -9,11 +9,13 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use serde::Deserialize;
+
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::xid::{FullXid, Xid, XidTime};
 use crate::offset::XminSample;
-use crate::postgres::{Doing, Session, number};
+use crate::postgres::{Doing, Session};
 use crate::source::catalog::members_checksum;
 
 const ATTEMPT: &str = "read the oldest open transaction";
@@ -26,7 +28,7 @@ const READING: &str = "SELECT txid_snapshot_xmin(s) AS xmin, txid_snapshot_xmax(
     current_setting('wal_block_size') AS page_size, \
     floor(extract(epoch FROM now()) * 1000) AS time_ms, \
     floor(extract(epoch FROM least(oldest, now())) * 1000) AS oldest_visible_ms, \
-    CASE WHEN hidden IS NOT NULL THEN (SELECT string_agg(virtualxid, ' ') FROM pg_locks \
+    CASE WHEN hidden IS NOT NULL THEN (SELECT json_agg(virtualxid) FROM pg_locks \
     WHERE locktype = 'virtualxid' AND mode = 'ExclusiveLock' AND pid = ANY (hidden)) END AS hidden_ids, \
     pg_is_in_recovery() OR EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database()) \
       AS has_sessionless, \
@@ -34,9 +36,25 @@ const READING: &str = "SELECT txid_snapshot_xmin(s) AS xmin, txid_snapshot_xmax(
     CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn()) \
     ELSE pg_current_wal_insert_lsn() END AS lsn \
     FROM txid_current_snapshot() s, (SELECT min(xact_start) AS oldest, \
-    string_agg(backend_xid::text, ' ') AS xids, \
+    json_agg(backend_xid::text::bigint) FILTER (WHERE backend_xid IS NOT NULL) AS xids, \
     array_agg(pid) FILTER (WHERE coalesce(state, 'disabled') = 'disabled') AS hidden \
     FROM pg_stat_activity WHERE usesysid IS NOT NULL AND datname = current_database()) a";
+
+/// The row of [`READING`].
+#[derive(Deserialize)]
+struct ReadingRow {
+    xmin: FullXid,
+    xmax: FullXid,
+    xids: Option<Vec<Xid>>,
+    segment_size: u64,
+    page_size: u64,
+    time_ms: i64,
+    oldest_visible_ms: i64,
+    hidden_ids: Option<Vec<String>>,
+    has_sessionless: bool,
+    members: u64,
+    lsn: Lsn,
+}
 
 /// The size in bytes of the header of a WAL segment's first page.
 const LONG_PAGE_HEADER: u64 = 40;
@@ -130,33 +148,24 @@ impl ServerReading {
         version: u32,
     ) -> Result<Self, Failure> {
         let sql = READING.replace("{members}", &members_checksum(publication, version));
-        let rows = session.rows_while(ATTEMPT, Doing::ReadingWal, &sql).await?;
-        let text = |column: &'static str| rows.first().and_then(|row| row.get(column));
-        let text = |column: &'static str| text(column).unwrap_or_default();
-        let segment_size = number(ATTEMPT, text("segment_size"))?;
-        let page_size = number(ATTEMPT, text("page_size"))?;
-        let xmax = number(ATTEMPT, text("xmax"))?;
-        let has_sessionless = text("has_sessionless") == "t";
-        let xids = text("xids")
-            .split_whitespace()
-            .map(|xid| number(ATTEMPT, xid));
+        let result = session
+            .query_while(ATTEMPT, Doing::ReadingWal, &sql)
+            .await?;
+        let row: ReadingRow = result.row()?;
         Ok(Self {
             // Transactions of other databases write no events.
-            xmin: if has_sessionless {
-                number(ATTEMPT, text("xmin"))?
+            xmin: if row.has_sessionless {
+                row.xmin
             } else {
-                oldest_xid(&xids.collect::<Result<Vec<_>, _>>()?, xmax)
+                oldest_xid(&row.xids.unwrap_or_default(), row.xmax)
             },
-            xmax,
-            lsn: end_of_last_record(number(ATTEMPT, text("lsn"))?, segment_size, page_size),
-            time_ms: number(ATTEMPT, text("time_ms"))?,
-            oldest_visible_ms: number(ATTEMPT, text("oldest_visible_ms"))?,
-            hidden: text("hidden_ids")
-                .split_whitespace()
-                .map(str::to_owned)
-                .collect(),
-            has_sessionless,
-            members: number(ATTEMPT, text("members"))?,
+            xmax: row.xmax,
+            lsn: end_of_last_record(row.lsn, row.segment_size, row.page_size),
+            time_ms: row.time_ms,
+            oldest_visible_ms: row.oldest_visible_ms,
+            hidden: row.hidden_ids.unwrap_or_default(),
+            has_sessionless: row.has_sessionless,
+            members: row.members,
         })
     }
 }

@@ -129,7 +129,7 @@ impl Access {
              AND setting ~ '\\*|localhost|127\\.0\\.0\\.1|0\\.0\\.0\\.0' AND current_setting('port') = '{}'",
             own.port
         );
-        Ok(!self.session.rows(ATTEMPT, &sql).await?.is_empty())
+        self.session.has_rows(ATTEMPT, &sql).await
     }
 
     /// The file's address with the administrator's credentials. It may be another server, so that must not get the
@@ -159,9 +159,7 @@ impl Access {
         self.session
             .run(ATTEMPT, &format!("SELECT pg_advisory_unlock({key})"))
             .await?;
-        let row = row?;
-        let is_locked = row.get(0) == Some("t");
-        let is_standby = row.get(1) == Some("t");
+        let (is_locked, is_standby): (bool, bool) = row?;
         if is_locked || !is_standby {
             return Ok(is_locked);
         }

@@ -108,17 +108,15 @@ pub(super) async fn creation_step(preparation: &Preparation<'_>) -> Result<Optio
                (SELECT 'SET ROLE ' || datdba::regrole FROM pg_database WHERE datname = current_database() \
                AND pg_get_userbyid(datdba) <> current_user AND pg_has_role(datdba, 'USAGE') \
                AND has_schema_privilege(datdba, current_schema(), 'CREATE'))";
-    let schema = admin.session.row("look for the outbox", sql).await?;
-    if !schema
-        .get(0)
-        .is_some_and(|schema| source.tables.takes(&TableName::new(schema, "outbox")))
-    {
+    let (schema, set_role): (Option<String>, Option<String>) =
+        admin.session.row("look for the outbox", sql).await?;
+    if !schema.is_some_and(|schema| source.tables.takes(&TableName::new(schema, "outbox"))) {
         return Ok(None);
     }
     let url = address(&admin.database, Some(&admin.database.user));
     let mut words = vec!["psql", "-Xq", "-v", "ON_ERROR_STOP=1", &url];
     // As with --install, the outbox belongs to the database's owner.
-    if let Some(set_role) = schema.get(1) {
+    if let Some(set_role) = &set_role {
         words.extend(["-c", set_role, "-f", "-"]);
     }
     let psql = join(&words);

@@ -217,8 +217,7 @@ impl Privileges {
             grant.condition,
             literal(&self.role)
         );
-        let rows = session.rows(READ, &sql).await?;
-        Ok(rows.iter().any(|row| row.get(0) == Some("t")))
+        session.query(READ, &sql).await?.is_true()
     }
 }
 
@@ -250,7 +249,7 @@ impl Role {
              FROM pg_roles r WHERE rolname = {}) t",
             literal(name)
         );
-        Ok(Catalog::new(session).json(READ, &sql).await?.pop())
+        Ok(Catalog::new(session).rows(READ, &sql).await?.pop())
     }
 }
 

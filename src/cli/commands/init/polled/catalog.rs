@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::computed::Computed;
 use crate::common::error::Failure;
 use crate::common::table::{Oid, TableName};
-use crate::postgres::{LockWait, Session, number, table_rows};
+use crate::postgres::{LockWait, Session, query_table};
 use crate::source::Catalog;
 use crate::source::catalog::{self, oid_array};
 
@@ -255,7 +255,7 @@ pub(super) async fn plausible(session: &Session) -> Result<Vec<Table>, Failure> 
 async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Table>, Failure> {
     let sql = COLUMNS.replace("$1", &oid_array(found.iter().map(|table| table.oid)));
     let wait = LockWait::within_query_timeout(session);
-    let columns = Catalog::new(session).json_with_locks::<(Oid, Vec<Column>)>(
+    let columns = Catalog::new(session).rows_with_locks::<(Oid, Vec<Column>)>(
         wait,
         "read the columns of outbox tables",
         &sql,
@@ -281,9 +281,7 @@ pub(super) async fn count(
 ) -> Result<u64, Failure> {
     let attempt = format!("count rows of {}", table.label());
     let sql = format!("SELECT count(*) FROM {} WHERE {condition}", table.rows());
-    let rows = table_rows(session, &attempt, &sql).await?;
-    let count = rows.first().and_then(|row| row.get(0));
-    number(&attempt, count.unwrap_or_default())
+    query_table(session, &attempt, &sql).await?.row()
 }
 
 /// Whether any row satisfies `condition`.
@@ -294,6 +292,5 @@ pub(super) async fn any(
 ) -> Result<bool, Failure> {
     let attempt = format!("read rows of {}", table.label());
     let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.rows());
-    let rows = table_rows(session, &attempt, &format!("SELECT EXISTS ({sql})")).await?;
-    Ok(rows.iter().any(|row| row.get(0) == Some("t")))
+    Ok(!query_table(session, &attempt, &sql).await?.is_empty())
 }

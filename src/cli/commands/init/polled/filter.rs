@@ -7,7 +7,7 @@ use super::marker::Marker;
 use super::questions::Questions;
 use crate::common::error::Failure;
 use crate::kafka::murmur2;
-use crate::postgres::{Session, table_rows};
+use crate::postgres::{Session, query_table};
 use crate::source::{Catalog, OutboxTable};
 
 const ROW_FILTERS_SINCE: u32 = 150_000;
@@ -28,10 +28,11 @@ async fn plan(session: &Session, table: &str, condition: &str) -> Result<Vec<Str
         "EXPLAIN (VERBOSE, COSTS OFF) SELECT CASE WHEN {condition} THEN 1 END FROM ONLY {table} \
          WHERE false"
     );
-    let rows = table_rows(session, "evaluate --where", &sql).await?;
-    let lines = rows.iter().filter_map(|row| row.get(0));
-    let output = lines.filter(|line| !line.starts_with("Query Identifier"));
-    Ok(output.map(str::to_owned).collect())
+    let mut lines: Vec<String> = query_table(session, "evaluate --where", &sql)
+        .await?
+        .rows()?;
+    lines.retain(|line| !line.starts_with("Query Identifier"));
+    Ok(lines)
 }
 
 fn tag(table: &str, plan: &[String]) -> String {

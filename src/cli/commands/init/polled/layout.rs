@@ -12,7 +12,7 @@ use crate::common::error::Failure;
 use crate::common::shell::option;
 use crate::dry_run::relay::RelayRows;
 use crate::mark::verify_unique_index;
-use crate::postgres::{Session, table_rows};
+use crate::postgres::{Session, query_table};
 use crate::records::is_topic;
 use crate::source::Catalog;
 
@@ -200,10 +200,9 @@ impl<'t> Layout<'t> {
             "SELECT DISTINCT {sql}::text FROM (SELECT {sql} FROM {} LIMIT 100000) r ORDER BY 1 LIMIT 20",
             self.table.rows()
         );
-        let rows = table_rows(session, "read the topics of the outbox", &query).await?;
-        let topics = rows
-            .iter()
-            .filter_map(|row| Some(self.topic.with(row.get(0)?)));
+        let result = query_table(session, "read the topics of the outbox", &query).await?;
+        let rows: Vec<Option<String>> = result.rows()?;
+        let topics = rows.iter().flatten().map(|value| self.topic.with(value));
         let topics: Vec<String> = topics.filter(|topic| is_topic(topic)).collect();
         if topics.len() < rows.len() {
             questions.warn(format!(

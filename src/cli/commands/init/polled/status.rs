@@ -12,7 +12,7 @@ use super::marker::Part;
 use super::questions::Questions;
 use super::sent_time;
 use crate::common::error::Failure;
-use crate::postgres::{Session, literal, number, table_rows};
+use crate::postgres::{Session, literal, query_table};
 
 pub(super) const SENT: &str = "sent published processed dispatched delivered relayed produced emitted \
     forwarded completed complete done finished handled success succeeded successful acked \
@@ -141,7 +141,7 @@ impl<'t> Status<'t> {
             table.rows(),
             VALUES_MAX + 1
         );
-        let rows = table_rows(session, &attempt, &sql).await?;
+        let rows = query_table(session, &attempt, &sql).await?.rows()?;
         if rows.len() > VALUES_MAX {
             return Err(Failure::config(format!(
                 "{} has more than {VALUES_MAX} distinct values, so it is no status; name the marker \
@@ -149,10 +149,10 @@ impl<'t> Status<'t> {
                 column.name
             )));
         }
-        for row in rows {
-            let value = status.add(row.get(0).map(str::to_owned));
-            value.rows = number(&attempt, row.get(1).unwrap_or_default())?;
-            value.timed = number(&attempt, row.get(2).unwrap_or_default())?;
+        for (text, count, timed) in rows {
+            let value = status.add(text);
+            value.rows = count;
+            value.timed = timed;
         }
         Ok(status)
     }

@@ -41,7 +41,7 @@ const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and
 
 /// The open transactions of the application's sessions that may delete from the `{tables}`. Every role can read these
 /// columns.
-const OPEN_TRANSACTIONS: &str = "SELECT l.pid, l.virtualxid FROM pg_locks l JOIN pg_stat_activity a USING (pid) \
+const OPEN_TRANSACTIONS: &str = "SELECT l.virtualxid, l.pid FROM pg_locks l JOIN pg_stat_activity a USING (pid) \
     WHERE l.locktype = 'virtualxid' AND l.virtualxid = l.virtualtransaction AND a.datname = current_database() \
     AND l.pid <> pg_backend_pid() AND split_part(a.application_name, ' ', 1) <> 'walpost' \
     AND EXISTS (SELECT FROM unnest('{{tables}}'::oid[]) t WHERE has_table_privilege(a.usesysid, t, 'DELETE'))";
@@ -223,15 +223,7 @@ async fn read_open_transactions(
     sql: &str,
 ) -> Result<HashMap<String, String>, Failure> {
     let rows = session.rows("list the open transactions", sql).await?;
-    Ok(rows
-        .iter()
-        .filter_map(|row| {
-            Some((
-                row.get("virtualxid")?.to_owned(),
-                row.get("pid")?.to_owned(),
-            ))
-        })
-        .collect())
+    Ok(rows.into_iter().collect())
 }
 
 /// Whether the newest Kafka record in the compared period matches no outbox row. That record stands
