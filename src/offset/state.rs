@@ -101,6 +101,7 @@ impl OffsetState {
     pub(super) fn advance_to(&self, at: Option<Lsn>) -> Metadata {
         // First, so that a request never counts as served by an offset that lacks its change.
         self.write_requests.on_encoded();
+        self.ownership.advance_to(at);
         let mut metadata = Metadata {
             mode: Some(self.mode),
             identity: self.identity.clone().map(|identity| OffsetIdentity {
@@ -110,8 +111,8 @@ impl OffsetState {
             publications: self.publications.clone(),
             former_databases: self.former_databases.clone(),
             stamp: self.stamp,
-            tables: self.ownership.encode_for_offset(at),
-            lost_roots: self.ownership.encode_roots_for_offset(at).map(Arc::from),
+            tables: self.ownership.encoded_tables(),
+            lost_roots: self.ownership.encoded_roots().map(Arc::from),
             hidden_names: self.hidden_names.for_offset(),
             ..Metadata::default()
         };
