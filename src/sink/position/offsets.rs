@@ -142,82 +142,18 @@ pub(crate) async fn set(
 ) -> Result<SetOffsets, Failure> {
     require_empty_group(sink, sink.group(), "set").await?;
     let stored = stored_if_reachable(sink).await;
-    let setting = move |offset_client: &OffsetClient, sink: &SinkConnector| {
-        let logs = offset_client.all_logs(sink)?;
-        let mut chosen = BTreeMap::new();
-        for NewOffset {
-            topic,
-            partition,
-            offset,
-        } in offsets
-        {
-            let invalid = |reason: String| {
-                Failure::config(format!(
-                    "set the offsets of {}: topic {topic:?}{reason}",
-                    sink.name
-                ))
-            };
-            let is_named = |(its_topic, number): &TopicPartition| {
-                *its_topic == topic && partition.is_none_or(|only| only == *number)
-            };
-            let mut named = logs
-                .iter()
-                .filter(|(topic_partition, _)| is_named(topic_partition))
-                .peekable();
-            if named.peek().is_none() {
-                let partition =
-                    partition.map_or_else(String::new, |number| format!(", partition {number}"));
-                return Err(invalid(format!(
-                    "{partition} does not exist, or the sink does not read it"
-                )));
-            }
-            for (topic_partition, log) in named {
-                let offset = match offset {
-                    Offset::Beginning => log.first,
-                    Offset::End => log.end,
-                    Offset::Offset(offset) if (0..=log.end).contains(&offset) => {
-                        offset.max(log.first)
-                    }
-                    _ => {
-                        let number = topic_partition.1;
-                        let end = log.end;
-                        return Err(invalid(format!(
-                            ", partition {number}: the offset is out of range; the log ends at {end}"
-                        )));
-                    }
-                };
-                chosen.insert(topic_partition, (offset, log));
-            }
-        }
-        let mut list = TopicPartitionList::new();
-        let mut lines = String::new();
-        let mut has_moved_back = false;
-        for (topic_partition, (offset, log)) in chosen {
-            let (topic, partition) = topic_partition;
-            has_moved_back |= applied_offset(stored.as_ref(), topic_partition, log)
-                .is_some_and(|applied| offset < applied);
-            let mut at = list.add_partition(topic, *partition);
-            at.set_offset(Offset::Offset(offset))
-                .map_err(|error| Failure::internal("set an offset").caused_by(error))?;
-            at.set_metadata(log.topic_id.to_set_metadata());
-            // Writing to a String cannot fail.
-            let _ = writeln!(
-                lines,
-                "{topic} {partition}: the next start resumes at {offset}"
-            );
-        }
-        offset_client.commit(&list)?;
-        let counts = stored
-            .as_ref()
-            .map(|stored| store::record_partition_counts(sink, stored, &logs))
-            .unwrap_or_default();
-        let done = SetOffsets {
-            lines,
-            has_moved_back,
-        };
-        Ok((done, counts))
-    };
-    let (done, counts) = OffsetClient::new(sink)?.run_once(sink, setting).await?;
+    let (chosen, logs) = OffsetClient::new(sink)?
+        .run_once(sink, move |offset_client, sink| {
+            let logs = offset_client.all_logs(sink)?;
+            let chosen = choose_offsets(sink, &offsets, &logs)?;
+            offset_client.commit(&commit_list(&chosen, &logs)?)?;
+            Ok((chosen, logs))
+        })
+        .await?;
+    let counts = stored
+        .as_ref()
+        .map(|stored| store::record_partition_counts(sink, stored, &logs))
+        .unwrap_or_default();
     if !counts.is_empty() {
         let attempt = "the offsets are set, but the topics' partition counts are not stored";
         let connected = Transactional::connect(&sink.database, "offsets").await;
@@ -225,7 +161,74 @@ pub(crate) async fn set(
         let written = db.query("write to the inbox", &counts).await;
         written.map_err(|failure| failure.within(attempt))?;
     }
-    Ok(done)
+    Ok(SetOffsets {
+        lines: chosen
+            .iter()
+            .map(|((topic, partition), offset)| {
+                format!("{topic} {partition}: the next start resumes at {offset}\n")
+            })
+            .collect(),
+        has_moved_back: chosen.iter().any(|(topic_partition, offset)| {
+            applied_offset(stored.as_ref(), topic_partition, &logs[topic_partition])
+                .is_some_and(|applied| *offset < applied)
+        }),
+    })
+}
+
+/// The absolute offset of each partition that `offsets` name. A later entry overrides an earlier one.
+fn choose_offsets(
+    sink: &SinkConnector,
+    offsets: &[NewOffset],
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
+    let mut chosen = BTreeMap::new();
+    for new in offsets {
+        let attempt = format!("set the offsets of {}: topic {:?}", sink.name, new.topic);
+        let named: Vec<_> = logs
+            .iter()
+            .filter(|((topic, number), _)| {
+                *topic == new.topic && new.partition.is_none_or(|only| only == *number)
+            })
+            .collect();
+        if named.is_empty() {
+            let partition = new.partition.map(|number| format!(", partition {number}"));
+            return Err(Failure::config(format!(
+                "{attempt}{} does not exist, or the sink does not read it",
+                partition.unwrap_or_default()
+            )));
+        }
+        for (topic_partition, log) in named {
+            let offset = match new.offset {
+                Offset::Beginning => log.first,
+                Offset::End => log.end,
+                Offset::Offset(offset) if (0..=log.end).contains(&offset) => offset.max(log.first),
+                _ => {
+                    return Err(Failure::config(format!(
+                        "{attempt}, partition {}: the offset is out of range; the log ends at {}",
+                        topic_partition.1, log.end
+                    )));
+                }
+            };
+            chosen.insert(topic_partition.clone(), offset);
+        }
+    }
+    Ok(chosen)
+}
+
+/// The chosen offsets, each with the metadata that makes the next start adopt it.
+fn commit_list(
+    chosen: &BTreeMap<TopicPartition, i64>,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Result<TopicPartitionList, Failure> {
+    let mut list = TopicPartitionList::new();
+    for (topic_partition @ (topic, partition), offset) in chosen {
+        let mut entry = list.add_partition(topic, *partition);
+        entry
+            .set_offset(Offset::Offset(*offset))
+            .map_err(|error| Failure::internal("set an offset").caused_by(error))?;
+        entry.set_metadata(logs[topic_partition].topic_id.to_set_metadata());
+    }
+    Ok(list)
 }
 
 /// Fails if `group` has members, which could change its offsets. Returns the admin client. `verb` names
