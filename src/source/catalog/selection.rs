@@ -10,11 +10,11 @@ use crate::config::TableFilter;
 /// What a connector's lists select.
 #[derive(Debug, Default)]
 pub(in crate::source) struct Selection {
-    /// The outbox tables, without partitions of one: the root stands for them.
+    /// The selected tables, without partitions of one: the root stands for them.
     pub(in crate::source) tables: Vec<Oid>,
     /// For each table that is selected only because it inherits from another, that table.
     pub(in crate::source) parents: HashMap<Oid, TableName>,
-    /// Selected tables whose rows no publication can send. A partition or child has its outbox table.
+    /// Selected tables whose rows no publication can send. A partition or child has the selected table that it belongs to.
     pub(in crate::source) unpublishable: BTreeMap<Oid, Option<Oid>>,
     /// All tables of the database.
     pub(in crate::source) existing: HashSet<Oid>,
@@ -81,9 +81,9 @@ impl Selection {
             let parent = table.parents.iter().find(|oid| listed.contains_key(oid));
             let parent = parent.filter(|_| filter.takes_child(&table.name));
             if table.is_unpublishable {
-                let outbox = root.filter(|_| filter.takes_leaf(&table.name)).or(parent);
-                if takes(table) || outbox.is_some() {
-                    selection.unpublishable.insert(table.oid, outbox.copied());
+                let owner = root.filter(|_| filter.takes_leaf(&table.name)).or(parent);
+                if takes(table) || owner.is_some() {
+                    selection.unpublishable.insert(table.oid, owner.copied());
                 }
             } else if root.is_some() {
                 continue;

@@ -15,6 +15,7 @@ use foldhash::quality::FixedState;
 use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
 
+use super::CLOCK_SKEW_MS;
 use super::Comparison;
 use super::bounded::{HashFilter, HashRange, RangeMap, RowSet};
 use super::decision::{Rules, TableRules};
@@ -22,9 +23,6 @@ use super::fingerprints::Fingerprints;
 use super::rows::{Row, id_and_key};
 use super::state::{AbsenceReason, RowDecision, RowState};
 use crate::common::error::Failure;
-
-/// How far a time column may be ahead of the server's clock.
-const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// The most records that one reading of the topics collects: 18 MB.
 const RECORDS_AT_ONCE: usize = 900_000;

@@ -86,6 +86,12 @@ use topics::Topics;
 pub(crate) use unsent::PublishedRows;
 pub(crate) use wait_timer::WaitTimer;
 
+/// How far the clocks that fill a time column may differ from each other, and from the server's.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// How far a record's timestamp may precede its row's commit, beyond any measured difference between the clocks.
+const RECORD_SKEW_MS: i64 = 1_000;
+
 /// An idle session reports its deletes to the statistics after ten seconds.
 pub(crate) const STATISTICS_DELAY: Duration = Duration::from_secs(11);
 

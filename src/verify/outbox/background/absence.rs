@@ -5,10 +5,7 @@
 
 use super::row_class::{Judge, RowClass, RowFacts};
 use crate::common::xid::{FullXid, XidTime};
-use crate::verify::outbox::AbsenceReason;
-
-/// How far a record's timestamp may be before its commit, by the server's clock.
-const RECORD_SKEW_MS: i64 = 1_000;
+use crate::verify::outbox::{AbsenceReason, RECORD_SKEW_MS};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {

@@ -20,10 +20,8 @@ use std::collections::HashSet;
 use super::window::{Moment, Window};
 use crate::common::xid::FullXid;
 use crate::offset::{DeliveredEvents, Horizon, VerifiedPosition};
+use crate::verify::outbox::CLOCK_SKEW_MS;
 use crate::verify::outbox::fingerprints::Fingerprint;
-
-/// How far the clock of a time column may differ from the server's.
-pub(super) const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// What a run of background verification knows once it has taken its snapshot of the database.
 #[derive(Debug, Default)]

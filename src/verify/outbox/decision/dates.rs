@@ -8,8 +8,8 @@ use super::Gap;
 use crate::common::xid::{FullXid, XidTime};
 use crate::offset::{Checkpoint, RowScope, XminSample};
 use crate::source::TableActivity;
-use crate::verify::outbox::PendingRows;
 use crate::verify::outbox::rows::{Order, Row};
+use crate::verify::outbox::{CLOCK_SKEW_MS, PendingRows, RECORD_SKEW_MS};
 
 /// How far from UTC a `timestamp` column can be.
 pub(crate) const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
@@ -17,13 +17,6 @@ pub(crate) const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
 /// How long a transaction is assumed to stay open at most, if the stored offset has no samples of
 /// the open transactions.
 pub(super) const OVERLAP_US: i64 = 3_600_000_000;
-
-/// How far the clocks of the applications that insert outbox rows may differ from each other.
-const CLOCK_SKEW_US: i64 = 60_000_000;
-
-/// A margin for how far a Kafka record's timestamp may precede the earliest possible commit time of
-/// its row, in addition to any measured difference between the clocks.
-const RECORD_SKEW_MS: i64 = 1_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TableRules {
@@ -174,7 +167,7 @@ impl TableRules {
         };
         let is_later = skipped.until.is_some_and(|until| {
             let has_later_time = if self.may_have_changed(row) {
-                self.inserted_ms(row) > Some(until.time_ms + CLOCK_SKEW_US / 1_000)
+                self.inserted_ms(row) > Some(until.time_ms + CLOCK_SKEW_MS)
             } else {
                 // A crash resets the statistics that show updates.
                 !self.is_dated_before(row, until.time_ms)
@@ -193,9 +186,8 @@ impl TableRules {
     }
 
     fn is_dated_before(&self, row: &Order, time_ms: i64) -> bool {
-        row.time_us.is_some_and(|us| {
-            us.saturating_add(CLOCK_SKEW_US).div_euclid(1_000) + self.zone_ms() < time_ms
-        })
+        row.time_us
+            .is_some_and(|us| us.div_euclid(1_000) + CLOCK_SKEW_MS + self.zone_ms() < time_ms)
     }
 
     /// Whether the row's time column shows that the row precedes the gap that the stream has
@@ -212,7 +204,7 @@ impl TableRules {
             None if gap.is_late || gap.since_ms.is_some() => None,
             None => from_us.or(before(published_us, OVERLAP_US)),
             Some(_) if rewritten_xid == Some(row.xid) => from_us,
-            Some(_) => before(from_us, CLOCK_SKEW_US).filter(|_| self.activity.has_updates),
+            Some(_) => before(from_us, CLOCK_SKEW_MS * 1_000).filter(|_| self.activity.has_updates),
         };
         row.time_us.is_some_and(|us| Some(us) < limit_us)
     }
