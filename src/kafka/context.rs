@@ -88,16 +88,20 @@ impl fmt::Display for ClientReport {
 }
 
 impl ClientErrors {
-    /// Stores a librdkafka log line if it reports a disconnect or request timeout. It only adds
-    /// detail to failure messages and does not count as an error, since reconnecting usually
-    /// resolves it.
-    pub(crate) fn record_disconnect(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
+    /// Stores a librdkafka log line if it reports a disconnect or request timeout.
+    pub(crate) fn record_log_line(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
         let is_connection_failure =
             matches!(facility, "FAIL" | "REQTMOUT") && !text.contains(NO_TOKEN);
         if is_connection_failure && !matches!(level, RDKafkaLogLevel::Debug) {
-            self.recent.lock().disconnect = Some(without_suppressed_count(&redact(text)));
-            self.has_content.store(true, Ordering::Release);
+            self.record_disconnect(&without_suppressed_count(text));
         }
+    }
+
+    /// Stores a failure that a retry usually resolves. It only adds detail to failure messages, and does not
+    /// count as an error.
+    pub(crate) fn record_disconnect(&self, text: &str) {
+        self.recent.lock().disconnect = Some(redact(text).into_owned());
+        self.has_content.store(true, Ordering::Release);
     }
 
     /// Stores an error, and logs a warning unless it has the same code as the previous one.
@@ -225,7 +229,7 @@ impl LoggingContext {
 impl ClientContext for LoggingContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         let text = self.rebootstrap.without_wrong_guess(message);
-        self.errors.record_disconnect(level, facility, &text);
+        self.errors.record_log_line(level, facility, &text);
         log(level, facility, message);
     }
 
@@ -482,11 +486,11 @@ mod tests {
     #[test]
     fn a_silent_line_is_named_where_no_error_was_heard() {
         let errors = ClientErrors::default();
-        errors.record_disconnect(RDKafkaLogLevel::Info, "GETPID", "acquired");
-        errors.record_disconnect(RDKafkaLogLevel::Debug, "FAIL", "whatever");
+        errors.record_log_line(RDKafkaLogLevel::Info, "GETPID", "acquired");
+        errors.record_log_line(RDKafkaLogLevel::Debug, "FAIL", "whatever");
         assert!(errors.latest_report().is_none());
-        errors.record_disconnect(RDKafkaLogLevel::Warning, "REQTMOUT", "timed out");
-        errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", "disconnected");
+        errors.record_log_line(RDKafkaLogLevel::Warning, "REQTMOUT", "timed out");
+        errors.record_log_line(RDKafkaLogLevel::Info, "FAIL", "disconnected");
         assert_eq!(errors.latest_report().unwrap().to_string(), "disconnected");
         assert_eq!(errors.current(), None, "it is no error of its own");
         errors.record(RDKafkaErrorCode::Authentication, "bad password");

@@ -120,7 +120,7 @@ impl ClientContext for Reports {
             }
         } else {
             let text = self.rebootstrap.without_wrong_guess(message);
-            self.errors.record_disconnect(level, facility, &text);
+            self.errors.record_log_line(level, facility, &text);
         }
         kafka::log(level, facility, message);
     }

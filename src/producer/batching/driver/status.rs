@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::types::RDKafkaRespErr;
 
@@ -84,8 +83,7 @@ impl<R: 'static> StatusWriter<R> {
         let message = format!("{}: {}", fault.attempt, describe(code_of(fault.error)));
         tracing::debug!("kafka: {message}, retrying");
         if matches!(fault.error, Error::Broker(_)) {
-            let errors = self.reporter.errors();
-            errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", &message);
+            self.reporter.errors().record_disconnect(&message);
         }
     }
 
@@ -98,8 +96,7 @@ impl<R: 'static> StatusWriter<R> {
         for (code, message) in warnings {
             warn!(log_code(code), "kafka: {message}; retrying");
             // The failure of a stalled attempt quotes it.
-            let errors = self.reporter.errors();
-            errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", &message);
+            self.reporter.errors().record_disconnect(&message);
         }
     }
 

@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::super::wire::Malformed;
@@ -100,7 +99,7 @@ impl LinkError {
             Cause::Idle => tracing::debug!("kafka: {}", self.message),
             Cause::Lost | Cause::TimedOut => {
                 tracing::debug!("kafka: {}", self.message);
-                errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", &self.message);
+                errors.record_disconnect(&self.message);
             }
             Cause::TokenUnavailable | Cause::TokenInvalid => {
                 errors.record_as(LogCode::CredentialsUnavailable, self.code(), &self.message);
