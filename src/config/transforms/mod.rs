@@ -22,9 +22,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
     let aliases = value::list(settings.get("transforms").unwrap_or_default());
     let change_events = ChangeEvents::is_enabled(settings);
     if aliases.is_empty() && !change_events {
-        let router = Offered::of("EventRouter").ok();
         let alias = Transform::DEFAULT_ALIAS;
-        let mut transform = router.and_then(|it| transform(settings, alias, it, &[], findings));
+        let mut transform = transform(settings, alias, &offered::EVENT_ROUTER, &[], findings);
         if let Some(transform) = &mut transform
             && let TransformKind::EventRouter(router) = &mut transform.kind
         {
@@ -64,7 +63,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
                                 changes the topic, key and value of every record";
                     findings.problem(settings.origin(), &type_name, text);
                 }
-                has_router |= offered.name() == "EventRouter";
+                has_router |= offered.is_event_router();
                 transforms.extend(transform(settings, alias, offered, &predicates, findings));
             }
             Err(refusal) => {
@@ -96,7 +95,7 @@ pub(super) fn has_router(settings: &Settings) -> bool {
     let aliases = value::list(settings.get("transforms").unwrap_or_default());
     let is_router = |alias: &String| {
         let class = settings.get(&format!("transforms.{alias}.type"));
-        Offered::of(class.unwrap_or_default()).is_ok_and(|it| it.name() == "EventRouter")
+        Offered::of(class.unwrap_or_default()).is_ok_and(Offered::is_event_router)
     };
     aliases.iter().any(is_router) || aliases.is_empty() && !ChangeEvents::is_enabled(settings)
 }

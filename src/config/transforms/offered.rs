@@ -89,23 +89,29 @@ impl Offered {
         }
     }
 
+    pub(super) fn is_event_router(&self) -> bool {
+        self.class == EVENT_ROUTER.class
+    }
+
     /// Its class without the package.
     pub(in crate::config) fn name(&self) -> &'static str {
         self.class.rsplit('.').next().unwrap_or(self.class)
     }
 }
 
+pub(super) const EVENT_ROUTER: Offered = Offered {
+    class: "io.debezium.transforms.outbox.EventRouter",
+    for_key_and_value: false,
+    family: &ROUTER,
+    columns: Columns::Unknown,
+    read: |view, findings| {
+        router::read(view, findings).map(|router| TransformKind::EventRouter(Box::new(router)))
+    },
+};
+
 /// The transforms of a connector without change events.
 static OFFERED: &[Offered] = &[
-    Offered {
-        class: "io.debezium.transforms.outbox.EventRouter",
-        for_key_and_value: false,
-        family: &ROUTER,
-        columns: Columns::Unknown,
-        read: |view, findings| {
-            router::read(view, findings).map(|router| TransformKind::EventRouter(Box::new(router)))
-        },
-    },
+    EVENT_ROUTER,
     Offered {
         class: "org.apache.kafka.connect.transforms.RegexRouter",
         for_key_and_value: false,
