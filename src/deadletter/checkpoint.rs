@@ -6,15 +6,19 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use rdkafka::Message;
+use rdkafka::message::BorrowedMessage;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use smallvec::SmallVec;
+use tokio_util::sync::CancellationToken;
 
-use super::ledger::{Ledger, LetterTally};
+use super::ledger::LetterTally;
+use super::log::Log;
+use crate::common::error::Failure;
 use crate::common::record::Record;
+use crate::kafka::{Anchors, EndOffsets, TopicChange, TopicCursor};
 
 /// Fewer audit records than this are not worth a checkpoint.
 pub(super) const MIN_AUDIT_RECORDS: usize = 100;
@@ -23,32 +27,13 @@ const MAX_LEDGER_SIZE: usize = 10_000;
 const VERSION: u32 = 1;
 const ACTION: &str = "checkpoint";
 
-/// What has been read of a source's two topics. The default is their beginning.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// What has been read of a connector's two topics. The default is their beginning.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct LetterCheckpoint {
-    pub(crate) letters: TopicProgress,
-    pub(crate) audit: TopicProgress,
+    pub(crate) letters: TopicCursor,
+    pub(crate) audit: TopicCursor,
     #[serde(flatten)]
     pub(crate) tally: LetterTally,
-}
-
-/// How far one topic has been read.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct TopicProgress {
-    /// A recreated or mirrored topic has another id.
-    pub(crate) topic_id: u128,
-    /// A partition that had no record is absent.
-    pub(crate) partitions: BTreeMap<i32, LastRead>,
-}
-
-/// The last record that was read of a partition.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct LastRead {
-    /// The log start offset when the partition was first read.
-    pub(crate) log_start: i64,
-    pub(crate) offset: i64,
-    /// A truncated partition keeps its topic id, and may have grown back to `offset` with other records.
-    digest: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -60,10 +45,46 @@ struct CheckpointDocument {
 }
 
 impl LetterCheckpoint {
-    /// Whether a checkpoint of `ledger` pays, once `audit_records` have followed the previous one. Checkpoints
-    /// then take less room than the records that they cover.
-    pub(crate) fn is_due(audit_records: usize, ledger: &Ledger) -> bool {
-        ledger.size() <= MAX_LEDGER_SIZE && audit_records >= MIN_AUDIT_RECORDS.max(ledger.size())
+    /// Passes the new records of `topics` to `on_record`, which adds them to the tally. Blocks.
+    pub(crate) fn read_on(
+        &mut self,
+        log: &Log,
+        topics: &[String],
+        anchors: Anchors,
+        cancel: &CancellationToken,
+        on_record: &mut dyn FnMut(&mut LetterTally, &BorrowedMessage<'_>),
+    ) -> Result<TopicChange, Failure> {
+        let [letters, audit] = log.topic_names();
+        let mut cursors =
+            BTreeMap::from([(&*letters, &mut self.letters), (&*audit, &mut self.audit)]);
+        cursors.retain(|name, _| topics.iter().any(|topic| topic == name));
+        log.reader()?.read_on(
+            &mut cursors,
+            anchors,
+            cancel,
+            &|record| digest(record),
+            &mut |record| on_record(&mut self.tally, record),
+        )
+    }
+
+    /// Where the audit topic ended, for [`Log::follow`].
+    pub(crate) fn audit_ends(&self) -> EndOffsets {
+        self.audit
+            .partitions
+            .iter()
+            .map(|(number, partition)| (*number, partition.read.end))
+            .collect()
+    }
+
+    /// Whether [`Log::next_checkpoint`] is worth a call, after `written` more audit records.
+    pub(crate) fn may_be_due(&self, written: usize) -> bool {
+        self.tally.audit_records + written >= MIN_AUDIT_RECORDS
+    }
+
+    /// Whether it pays to store this checkpoint. It then takes less room than the records since the previous one.
+    pub(crate) fn is_due(&self) -> bool {
+        let size = self.tally.ledger.size();
+        size <= MAX_LEDGER_SIZE && self.tally.audit_records >= MIN_AUDIT_RECORDS.max(size)
     }
 
     pub(super) fn key(connector: &str) -> Vec<u8> {
@@ -72,11 +93,16 @@ impl LetterCheckpoint {
 
     /// The record for the audit topic.
     pub(super) fn into_record(
-        self,
+        mut self,
         connector: &str,
         topic: &str,
         now_ms: i64,
     ) -> serde_json::Result<Record<'static>> {
+        for cursor in [&mut self.letters, &mut self.audit] {
+            cursor
+                .partitions
+                .retain(|_, partition| partition.anchor.is_some());
+        }
         let value = serde_json::to_vec(&CheckpointDocument {
             version: VERSION,
             action: ACTION.to_owned(),
@@ -99,37 +125,13 @@ impl LetterCheckpoint {
         let is_own = document.version == VERSION
             && document.action == ACTION
             && document.connector == connector;
-        is_own.then_some(document.checkpoint)
-    }
-}
-
-impl TopicProgress {
-    pub(super) fn advance(&mut self, record: &impl Message, log_start: i64) {
-        let partition = record.partition();
-        let earlier = self.partitions.get(&partition);
-        let last = LastRead {
-            log_start: earlier.map_or(log_start, |last| last.log_start),
-            offset: record.offset(),
-            digest: digest(record),
-        };
-        self.partitions.insert(partition, last);
-    }
-
-    /// Whether `record` is the last one that was read of its partition.
-    pub(super) fn ends_with(&self, record: &impl Message) -> bool {
-        self.partitions
-            .get(&record.partition())
-            .is_some_and(|last| last.offset == record.offset() && last.digest == digest(record))
-    }
-
-    /// Whether a topic with these offsets still has all that were read. A deletion counts even if it
-    /// removed only settled records, because it changes which copy of an event an audit record settles.
-    pub(super) fn is_retained(&self, retained: &BTreeMap<i32, Range<i64>>) -> bool {
-        self.partitions.iter().all(|(partition, last)| {
-            retained.get(partition).is_some_and(|offsets| {
-                offsets.start == last.log_start && offsets.contains(&last.offset)
-            })
-        })
+        let mut checkpoint = is_own.then_some(document.checkpoint)?;
+        for cursor in [&mut checkpoint.letters, &mut checkpoint.audit] {
+            for partition in cursor.partitions.values_mut() {
+                partition.read.end = partition.anchor?.offset.saturating_add(1);
+            }
+        }
+        Some(checkpoint)
     }
 }
 
@@ -151,6 +153,7 @@ mod tests {
     use super::*;
     use crate::common::recorded;
     use crate::deadletter::{Audit, Letter, LetterId};
+    use crate::kafka::{Anchor, PartitionCursor};
 
     fn record(offset: i64, time_ms: i64, value: &str) -> OwnedMessage {
         let time = Timestamp::CreateTime(time_ms);
@@ -158,21 +161,22 @@ mod tests {
         OwnedMessage::new(value, None, "dlq".to_owned(), time, 0, offset, None)
     }
 
+    fn advance(cursor: &mut TopicCursor, record: &OwnedMessage) {
+        let offset = record.offset();
+        let anchor = Anchor {
+            offset,
+            digest: digest(record),
+        };
+        cursor
+            .partitions
+            .insert(0, PartitionCursor::at(offset + 1, Some(anchor)));
+    }
+
     #[test]
-    fn a_deletion_or_a_truncation_is_noticed() {
-        let mut progress = TopicProgress::default();
-        progress.advance(&record(5, 10, "a"), 2);
-        // Records were deleted between the two reads.
-        progress.advance(&record(7, 20, "b"), 3);
-        for (offsets, is_retained) in [(2..8, true), (2..99, true), (3..8, false), (2..7, false)] {
-            let retained = BTreeMap::from([(0, offsets), (1, 0..4)]);
-            assert_eq!(progress.is_retained(&retained), is_retained, "{retained:?}");
-        }
-        assert!(!progress.is_retained(&BTreeMap::new()));
-        assert!(progress.ends_with(&record(7, 20, "b")));
-        for other in [record(8, 20, "b"), record(7, 21, "b"), record(7, 20, "c")] {
-            assert!(!progress.ends_with(&other), "{other:?}");
-        }
+    fn a_digest_covers_the_time_and_the_value() {
+        let last = digest(&record(7, 20, "b"));
+        assert_ne!(last, digest(&record(7, 21, "b")));
+        assert_ne!(last, digest(&record(7, 20, "c")));
     }
 
     #[test]
@@ -180,7 +184,11 @@ mod tests {
         let [pending, early] = ["pending", "early"].map(|name| LetterId::of(&[name]));
         let mut checkpoint = LetterCheckpoint::default();
         checkpoint.letters.topic_id = u128::MAX;
-        checkpoint.letters.advance(&record(3, 10, "a"), 0);
+        advance(&mut checkpoint.letters, &record(3, 10, "a"));
+        checkpoint
+            .letters
+            .partitions
+            .insert(1, PartitionCursor::at(0, None));
         checkpoint.tally.ledger.add(pending, 0, 3);
         checkpoint.tally.ledger.settle(early);
         let stored = checkpoint.into_record("shop", "dlq.audit", 1).unwrap();
@@ -190,7 +198,13 @@ mod tests {
 
         let mut read = LetterCheckpoint::decode(&value, "shop").unwrap();
         assert_eq!(read.letters.topic_id, u128::MAX);
-        assert!(read.letters.ends_with(&record(3, 10, "a")));
+        let digest = digest(&record(3, 10, "a"));
+        let partition = &read.letters.partitions[&0];
+        assert_eq!(partition.anchor, Some(Anchor { offset: 3, digest }));
+        assert_eq!(partition.read.end, 4);
+        let stored =
+            format!(r#""partitions":{{"0":{{"log_start":0,"offset":3,"digest":{digest}}}}}"#);
+        assert!(std::str::from_utf8(&value).unwrap().contains(&stored));
         for (id, offset) in [(early, 4), (early, 5), (pending, 6)] {
             read.tally.ledger.add(id, 0, offset);
         }
@@ -198,8 +212,9 @@ mod tests {
         let mut offsets: Vec<i64> = read
             .tally
             .ledger
-            .pending()
-            .map(|(_, offset)| offset)
+            .pending
+            .iter()
+            .map(|place| place.2)
             .collect();
         offsets.sort_unstable();
         assert_eq!(offsets, [5, 6]);
@@ -225,7 +240,12 @@ mod tests {
             let text = std::str::from_utf8(last.payload().unwrap()).unwrap();
             let stored = LetterCheckpoint::decode(text.as_bytes(), connector).unwrap();
             let tally = &stored.tally;
-            let mut pending: Vec<(i32, i64)> = tally.ledger.pending().collect();
+            let mut pending: Vec<(i32, i64)> = tally
+                .ledger
+                .pending
+                .iter()
+                .map(|place| (place.1, place.2))
+                .collect();
             pending.sort_unstable();
             assert_eq!(pending, [(0, 0), (0, 102)]);
             assert_eq!((tally.replayed, tally.discarded), (1, 100));
@@ -236,12 +256,12 @@ mod tests {
             for record in recorded_topic(&deployment, "-dlq") {
                 let letter = Letter::decode(record.payload().unwrap()).unwrap();
                 read.tally.ledger.add(letter.id(), 0, record.offset());
-                read.letters.advance(&record, 0);
+                advance(&mut read.letters, &record);
             }
             for record in audits {
                 let audit = Audit::decode(record.payload().unwrap()).unwrap();
                 read.tally.add_audit(&audit);
-                read.audit.advance(&record, 0);
+                advance(&mut read.audit, &record);
             }
             let key = &recorded::records(&deployment, "-dlq.audit").last().unwrap()["key"];
             for checkpoint in [stored, read] {

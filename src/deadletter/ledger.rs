@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rdkafka::Message as _;
+use rdkafka::message::BorrowedMessage;
 use serde::{Deserialize, Serialize};
 
 use super::audit::{Action, Audit};
 use super::letter::LetterId;
+use super::log::{FoundLetter, Log, Unlike};
 
 /// Dead-letter records, each with its partition and offset.
 pub(crate) type LetterPlaces = BTreeSet<(LetterId, i32, i64)>;
@@ -23,7 +26,7 @@ pub(crate) struct LetterSample {
 /// [`Log::read`](super::Log::read), an audit record settles the earliest copy of its event.
 ///
 /// A [`LetterCheckpoint`](super::LetterCheckpoint) stores it, so the names of its fields are a stored format.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     pub(crate) pending: LetterPlaces,
     /// Replays and discards whose dead-letter record has not been read.
@@ -45,16 +48,6 @@ impl Ledger {
             Some(earliest) => drop(self.pending.remove(&earliest)),
             None => *self.unmatched.entry(id).or_default() += 1,
         }
-    }
-
-    pub(crate) fn is_pending(&self, id: LetterId, partition: i32, offset: i64) -> bool {
-        self.pending.contains(&(id, partition, offset))
-    }
-
-    /// The partition and offset of each pending record.
-    pub(crate) fn pending(&self) -> impl ExactSizeIterator<Item = (i32, i64)> {
-        let records = self.pending.iter();
-        records.map(|&(_, partition, offset)| (partition, offset))
     }
 
     /// Picks the first `listed` pending records by partition and offset.
@@ -79,16 +72,46 @@ impl Ledger {
 }
 
 /// The pending records, and how many were settled in each way. It is part of the same stored format.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct LetterTally {
     pub(crate) ledger: Ledger,
     pub(crate) replayed: u64,
     pub(crate) discarded: u64,
+    /// The records of the audit topic since the last checkpoint.
+    #[serde(skip)]
+    pub(crate) audit_records: usize,
+    /// The records of the dead-letter topic that are no dead letters of walpost.
+    #[serde(skip)]
+    pub(crate) foreign: u64,
+    /// The records of both topics that this process has read.
+    #[serde(skip)]
+    pub(crate) records_read: u64,
 }
 
 impl LetterTally {
+    /// Counts a record of the dead-letter topic, and returns it if it is a letter of the connector.
+    pub(crate) fn read_letter<L>(
+        &mut self,
+        record: &BorrowedMessage<'_>,
+        decoded: Result<(LetterId, L), Unlike>,
+    ) -> Option<FoundLetter<L>> {
+        self.records_read += 1;
+        self.foreign += u64::from(matches!(decoded, Err(Unlike::Letter)));
+        let (id, letter) = decoded.ok()?;
+        self.ledger.add(id, record.partition(), record.offset());
+        Some(FoundLetter::pending(record, id, letter))
+    }
+
+    /// Counts a record of the audit topic, and returns it if it is an audit record of the connector.
+    pub(crate) fn read_audit(&mut self, log: &Log, record: &BorrowedMessage<'_>) -> Option<Audit> {
+        self.records_read += 1;
+        self.audit_records += 1;
+        log.audit(record.payload())
+            .inspect(|audit| self.add_audit(audit))
+    }
+
     /// Ignores an audit record that settles no letter.
-    pub(crate) fn add_audit(&mut self, audit: &Audit) {
+    pub(super) fn add_audit(&mut self, audit: &Audit) {
         let Some(id) = audit.letter else {
             return;
         };
@@ -151,7 +174,7 @@ mod tests {
                     ledger.settle(id);
                 }
             }
-            let mut found: Vec<i64> = ledger.pending().map(|(_, offset)| offset).collect();
+            let mut found: Vec<i64> = ledger.pending.iter().map(|place| place.2).collect();
             found.sort_unstable();
             assert_eq!((found, ledger.size()), (pending, size), "{records}");
         }

@@ -12,18 +12,14 @@ use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
 use super::audit::{Action, Audit};
-use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS};
-use super::ledger::LetterPlaces;
 use super::letter::{Letter, LetterId};
-use super::pending::PendingReader;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
-use crate::common::record::Record;
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::kafka::{
     Creation, EndOffsets, Follower, IfMissing, Inspector, ReadEnd, RequestError, Role, Settings,
-    StateReader, Tailer, TopicReader, TopicSpec, describe, read_topic,
+    StateReader, Tailer, TopicReader, TopicSpec, describe,
 };
 
 /// How long a topic just created may take to appear.
@@ -33,7 +29,10 @@ const AUDIT_LOOKUP: Duration = Duration::from_secs(1);
 /// in one request, which leaves room for what was too large elsewhere. Managed services have the others as caps.
 const RECORD_LIMITS: [usize; 4] = [100 << 20, 32 << 20, 20 << 20, 8 << 20];
 
-pub(super) const GROUP: &str = "walpost-dead-letters";
+/// How many of a source's letters wait between the thread that reads them and their receiver.
+pub(super) const READ_AHEAD: usize = 64;
+
+const GROUP: &str = "walpost-dead-letters";
 pub(super) const LETTERS: &str = "dead-letter topic";
 pub(super) const AUDIT: &str = "audit topic";
 
@@ -43,7 +42,7 @@ pub(crate) struct Log {
     pub(super) connector: String,
     pub(super) topics: DeadLetters,
     /// The producer's, since it writes there.
-    pub(super) properties: KafkaProperties,
+    properties: KafkaProperties,
 }
 
 /// Why a record of the dead-letter topic is left out.
@@ -72,28 +71,20 @@ pub(crate) struct FoundLetter<L = Letter> {
     pub(crate) settled: Option<Action>,
 }
 
-/// What [`Log::read`] or [`Log::read_pending`] came across.
-#[derive(Debug, Default)]
-pub(crate) struct News {
-    /// Where the audit topic ended: what is said later is for [`Log::follow`].
-    pub(super) audited: EndOffsets,
-    /// Records that are no dead letters of walpost.
-    pub(crate) foreign: u64,
-    /// Where [`Log::read_pending`] ended.
-    pub(super) progress: LetterCheckpoint,
-    /// How many records of the audit topic it read after the last checkpoint.
-    pub(super) audit_records: usize,
-}
-
-impl News {
-    /// Whether [`Log::next_checkpoint`] is worth a call, after `written` more audit records.
-    pub(crate) fn may_need_checkpoint(&self, written: usize) -> bool {
-        self.audit_records + written >= MIN_AUDIT_RECORDS
+impl<L> FoundLetter<L> {
+    pub(crate) fn place(&self) -> (LetterId, i32, i64) {
+        (self.id, self.partition, self.offset)
     }
 
-    /// Where the audit topic ended, for [`Log::follow`].
-    pub(crate) fn audit_ends(&self) -> EndOffsets {
-        self.audited.clone()
+    pub(super) fn pending(record: &BorrowedMessage<'_>, id: LetterId, letter: L) -> Self {
+        Self {
+            letter,
+            id,
+            partition: record.partition(),
+            offset: record.offset(),
+            time_ms: record.timestamp().to_millis(),
+            settled: None,
+        }
     }
 }
 
@@ -178,6 +169,11 @@ impl Log {
             );
         }
         Ok(())
+    }
+
+    /// The dead-letter topic and the audit topic.
+    pub(crate) fn topic_names(&self) -> [String; 2] {
+        [self.topics.topic.clone(), self.topics.audit_topic()]
     }
 
     pub(crate) fn reader(&self) -> Result<TopicReader, Failure> {
@@ -288,53 +284,18 @@ impl Log {
         Ok(())
     }
 
-    /// Hands every letter of the connector to `take`, in the order of each partition.
+    /// Hands every letter of the connector to `take`, in the order of each partition. Returns the number of
+    /// records that are no dead letters of walpost.
     ///
     /// # Errors
     /// A topic cannot be read. One that is missing is empty.
     pub(crate) async fn read(
         &self,
-        take: impl FnMut(FoundLetter) + Send + 'static,
-    ) -> Result<News, Failure> {
+        take: impl AsyncFnMut(FoundLetter) -> Result<(), Failure>,
+    ) -> Result<u64, Failure> {
         let log = self.clone();
         let decode = move |record: &BorrowedMessage<'_>| log.decode(record);
-        self.read_as(decode, take).await
-    }
-
-    /// As [`Log::read`], for a source's pending letters. It skips the others as far as a checkpoint allows.
-    pub(crate) async fn read_pending(
-        &self,
-        mut take: impl FnMut(FoundLetter) + Send + 'static,
-    ) -> Result<News, Failure> {
-        let log = self.clone();
-        tokio::task::spawn_blocking(move || PendingReader::new(&log).read(&mut take))
-            .await
-            .map_err(|error| Failure::internal(format!("read {LETTERS}")).caused_by(error))?
-    }
-
-    /// Passes those of a source's letters at `places` that the topic still has to `take`. Blocks.
-    pub(crate) fn read_places(
-        &self,
-        places: &LetterPlaces,
-        take: &mut dyn FnMut(FoundLetter),
-    ) -> Result<(), Failure> {
-        PendingReader::new(self).read_places(places, take)
-    }
-
-    /// A source's newest checkpoint, if it is intact. Blocks.
-    pub(crate) fn last_checkpoint(&self) -> Result<Option<LetterCheckpoint>, Failure> {
-        PendingReader::new(self).last_checkpoint()
-    }
-
-    /// The record of a checkpoint, if one is due. It continues from `news` of [`Log::read_pending`].
-    pub(crate) async fn next_checkpoint(
-        &self,
-        news: News,
-    ) -> Result<Option<Record<'static>>, Failure> {
-        let log = self.clone();
-        tokio::task::spawn_blocking(move || PendingReader::new(&log).next_checkpoint(news))
-            .await
-            .map_err(|error| Failure::internal(format!("read {AUDIT}")).caused_by(error))?
+        self.read_as(READ_AHEAD, decode, take).await
     }
 
     /// Parses a record of a source's dead-letter topic.
@@ -352,18 +313,33 @@ impl Log {
     }
 
     /// The same for letters of another form.
-    pub(crate) async fn read_as<L>(
+    pub(crate) async fn read_as<L: Send + 'static>(
         &self,
+        read_ahead: usize,
         decode: impl Fn(&BorrowedMessage<'_>) -> Result<(LetterId, L), Unlike> + Send + 'static,
-        take: impl FnMut(FoundLetter<L>) + Send + 'static,
-    ) -> Result<News, Failure> {
-        let log = self.clone();
-        tokio::task::spawn_blocking(move || log.read_both(decode, take))
-            .await
-            .map_err(|error| {
-                Failure::internal(format!("read {LETTERS} {:?}", self.topics.topic))
-                    .caused_by(error)
-            })?
+        take: impl AsyncFnMut(FoundLetter<L>) -> Result<(), Failure>,
+    ) -> Result<u64, Failure> {
+        self.stream(read_ahead, take, move |log, take| {
+            // The audit topic comes first, so that each letter's state is known when it arrives.
+            let mut settled: HashMap<LetterId, Vec<Action>> = HashMap::new();
+            log.read_audits(&mut |audit| {
+                if let (Some(letter), true) = (audit.letter, audit.action.settles()) {
+                    settled.entry(letter).or_default().push(audit.action);
+                }
+            })?;
+            let mut foreign = 0;
+            log.open(LETTERS, &log.topics.topic)?.read_rest(
+                &mut |record| match decode(record) {
+                    Ok((id, letter)) => take(FoundLetter {
+                        settled: settled.get_mut(&id).and_then(Vec::pop),
+                        ..FoundLetter::pending(record, id, letter)
+                    }),
+                    Err(unlike) => foreign += u64::from(unlike == Unlike::Letter),
+                },
+            )?;
+            Ok(foreign)
+        })
+        .await
     }
 
     /// Passes the records in a span of offsets of each partition to `take`, and returns the results that
@@ -373,103 +349,79 @@ impl Log {
         spans: BTreeMap<i32, Range<i64>>,
         take: impl Fn(&BorrowedMessage<'_>) -> Option<T> + Send + 'static,
     ) -> Result<Vec<T>, Failure> {
-        let log = self.clone();
-        let reading = tokio::task::spawn_blocking(move || -> Result<Vec<T>, Failure> {
-            let mut reader = StateReader::open(
-                ReadEnd::HighWatermark,
-                &log.properties,
-                GROUP,
-                (LETTERS, &log.topics.topic),
-                IfMissing::Empty,
-            )?;
+        self.blocking(move |log| {
+            let mut reader = log.open(LETTERS, &log.topics.topic)?;
             reader.limit_to(&spans);
             let mut taken = Vec::new();
             reader.read_rest(&mut |record| taken.extend(take(record)))?;
             Ok(taken)
-        });
-        reading
-            .await
-            .map_err(|error| Failure::internal(format!("read {LETTERS}")).caused_by(error))?
-    }
-
-    /// The audit first: what is said of a letter while the letters are read is news for the
-    /// follower.
-    fn read_both<L>(
-        &self,
-        decode: impl Fn(&BorrowedMessage<'_>) -> Result<(LetterId, L), Unlike>,
-        mut take: impl FnMut(FoundLetter<L>),
-    ) -> Result<News, Failure> {
-        let mut settled: HashMap<LetterId, Vec<Action>> = HashMap::new();
-        let topic = self.topics.audit_topic();
-        let audited = read_topic(
-            &self.properties,
-            GROUP,
-            (AUDIT, &topic),
-            IfMissing::Empty,
-            |message| {
-                if let Some(audit) = self.audit(message.payload())
-                    && let Some(letter) = audit.letter
-                    && audit.action.settles()
-                {
-                    settled.entry(letter).or_default().push(audit.action);
-                }
-            },
-        )?;
-        let mut news = News {
-            audited,
-            ..News::default()
-        };
-        let topic = &self.topics.topic;
-        read_topic(
-            &self.properties,
-            GROUP,
-            (LETTERS, topic),
-            IfMissing::Empty,
-            |message| {
-                let (id, letter) = match decode(message) {
-                    Ok(letter) => letter,
-                    Err(unlike) => {
-                        news.foreign += u64::from(unlike == Unlike::Letter);
-                        return;
-                    }
-                };
-                let found = FoundLetter {
-                    id,
-                    letter,
-                    partition: message.partition(),
-                    offset: message.offset(),
-                    time_ms: message.timestamp().to_millis(),
-                    settled: settled.get_mut(&id).and_then(Vec::pop),
-                };
-                take(found);
-            },
-        )?;
-        Ok(news)
+        })
+        .await
     }
 
     /// The audit records with this action.
     pub(crate) async fn audits(&self, action: Action) -> Result<Vec<Audit>, Failure> {
-        let log = self.clone();
-        let topic = self.topics.audit_topic();
-        let reading = tokio::task::spawn_blocking(move || {
+        self.blocking(move |log| {
             let mut audits = Vec::new();
-            read_topic(
-                &log.properties,
-                GROUP,
-                (AUDIT, &topic),
-                IfMissing::Empty,
-                |message| {
-                    audits.extend(
-                        log.audit(message.payload())
-                            .filter(|audit| audit.action == action),
-                    );
-                },
-            )?;
+            log.read_audits(&mut |audit| {
+                if audit.action == action {
+                    audits.push(audit);
+                }
+            })?;
             Ok(audits)
-        });
-        reading
+        })
+        .await
+    }
+
+    fn read_audits(&self, take: &mut dyn FnMut(Audit)) -> Result<(), Failure> {
+        let mut reader = self.open(AUDIT, &self.topics.audit_topic())?;
+        reader.read_rest(&mut |record| {
+            if let Some(audit) = self.audit(record.payload()) {
+                take(audit);
+            }
+        })
+    }
+
+    pub(super) fn open(&self, what: &str, topic: &str) -> Result<StateReader, Failure> {
+        let end = ReadEnd::HighWatermark;
+        StateReader::open(
+            end,
+            &self.properties,
+            GROUP,
+            (what, topic),
+            IfMissing::Empty,
+        )
+    }
+
+    /// Runs `read` on a blocking thread, and meanwhile passes what it finds to `take`.
+    pub(super) async fn stream<F: Send + 'static, T: Send + 'static>(
+        &self,
+        read_ahead: usize,
+        mut take: impl AsyncFnMut(F) -> Result<(), Failure>,
+        read: impl FnOnce(&Log, &mut dyn FnMut(F)) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (sender, mut receiver) = mpsc::channel(read_ahead);
+        // The receiver is gone only after a failure or a cancellation.
+        let reading =
+            self.blocking(move |log| read(log, &mut |found| drop(sender.blocking_send(found))));
+        let taking = async move {
+            while let Some(found) = receiver.recv().await {
+                take(found).await?;
+            }
+            Ok(())
+        };
+        let (read, taken) = tokio::join!(reading, taking);
+        taken.and(read)
+    }
+
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Log) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let log = self.clone();
+        tokio::task::spawn_blocking(move || read(&log))
             .await
-            .map_err(|error| Failure::internal(format!("read {AUDIT}")).caused_by(error))?
+            .map_err(|error| Failure::internal(format!("read {LETTERS}")).caused_by(error))?
     }
 
     pub(crate) fn audit(&self, value: Option<&[u8]>) -> Option<Audit> {

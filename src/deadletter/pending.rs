@@ -1,273 +1,155 @@
 //! Reads a source's pending dead letters from its last checkpoint, and makes the next checkpoint.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS, TopicProgress};
-use super::ledger::LetterPlaces;
-use super::letter::{Letter, LetterId};
-use super::log::{AUDIT, FoundLetter, GROUP, LETTERS, Log, News, Unlike};
+use super::checkpoint::{LetterCheckpoint, MIN_AUDIT_RECORDS};
+use super::ledger::{LetterPlaces, LetterTally};
+use super::log::{AUDIT, FoundLetter, LETTERS, Log, READ_AHEAD};
 use crate::common::error::Failure;
 use crate::common::record::{Record, wall_clock_ms};
-use crate::kafka::{EndOffsets, IfMissing, ReadEnd, StateReader};
+use crate::kafka::{Anchors, TopicChange};
 
 /// Each gap in a partition needs a new client, so only the widest gaps between pending records are skipped.
 const MAX_GAPS: usize = 15;
 /// A client prefetches about as many records.
 const MIN_GAP: i64 = 1_000;
 
-/// One read of the two topics. Its methods block.
-pub(super) struct PendingReader<'a> {
-    log: &'a Log,
-    audit_topic: String,
-    records_read: Cell<u64>,
-}
-
-impl<'a> PendingReader<'a> {
-    pub(super) fn new(log: &'a Log) -> Self {
-        Self {
-            log,
-            audit_topic: log.topics.audit_topic(),
-            records_read: Cell::new(0),
-        }
-    }
-
-    /// Passes each pending letter to `take`, in the order of each partition. The audit topic is read first,
-    /// as in [`Log::read`].
-    pub(super) fn read(&self, take: &mut dyn FnMut(FoundLetter)) -> Result<News, Failure> {
-        let mut news = News {
-            progress: self.last_checkpoint()?.unwrap_or_default(),
-            ..News::default()
-        };
-        self.read_audit(&mut news)?;
-        let LetterCheckpoint { letters, tally, .. } = &mut news.progress;
-        let ledger = &mut tally.ledger;
-        self.read_places(&ledger.pending, take)?;
-        let mut foreign = 0;
-        self.read_new(
-            self.letters(),
-            letters,
-            &mut |record| match self.log.decode(record) {
-                Ok((id, letter)) => {
-                    ledger.add(id, record.partition(), record.offset());
-                    if ledger.is_pending(id, record.partition(), record.offset()) {
-                        take(pending_letter(record, id, letter));
-                    }
+impl Log {
+    /// As [`Log::read`], for a source's pending letters. It skips the others as far as a checkpoint allows.
+    pub(crate) async fn read_pending(
+        &self,
+        take: impl AsyncFnMut(FoundLetter) -> Result<(), Failure>,
+    ) -> Result<LetterCheckpoint, Failure> {
+        self.stream(READ_AHEAD, take, |log, take| {
+            let mut progress = log.last_checkpoint()?.unwrap_or_default();
+            log.read_new_audits(&mut progress)?;
+            let fetched = log.read_places(&progress.tally.ledger.pending, take)?;
+            log.read_new(&log.topics.topic, &mut progress, &mut |tally, record| {
+                if let Some(found) = tally.read_letter(record, log.decode(record))
+                    && tally.ledger.pending.contains(&found.place())
+                {
+                    take(found);
                 }
-                Err(unlike) => foreign += u64::from(unlike == Unlike::Letter),
-            },
-        )?;
-        news.foreign = foreign;
-        debug!(
-            records_read = self.records_read.get(),
-            "read the pending dead letters"
-        );
-        Ok(news)
+            })?;
+            let records_read = progress.tally.records_read + fetched;
+            debug!(records_read, "read the pending dead letters");
+            Ok(progress)
+        })
+        .await
     }
 
-    /// Passes those of `places` that the topic still has to `take`, in the order of each partition.
-    pub(super) fn read_places(
+    /// Passes those of a source's letters at `places` that the topic still has to `take`, in the order of each
+    /// partition. Returns the number of fetched records. Blocks.
+    pub(crate) fn read_places(
         &self,
         places: &LetterPlaces,
         take: &mut dyn FnMut(FoundLetter),
-    ) -> Result<(), Failure> {
-        let offsets = places
-            .iter()
-            .map(|&(_, partition, offset)| (partition, offset));
-        for spans in spans(&offsets.collect()) {
-            let mut reader = self.open(self.letters())?;
+    ) -> Result<u64, Failure> {
+        let offsets = places.iter().map(|place| (place.1, place.2)).collect();
+        let mut fetched = 0;
+        for spans in spans(&offsets) {
+            let mut reader = self.open(LETTERS, &self.topics.topic)?;
             reader.limit_to(&spans);
             reader.read_rest(&mut |record| {
-                self.count_record();
-                if let Ok((id, letter)) = self.log.decode(record)
+                fetched += 1;
+                if let Ok((id, letter)) = self.decode(record)
                     && places.contains(&(id, record.partition(), record.offset()))
                 {
-                    take(pending_letter(record, id, letter));
+                    take(FoundLetter::pending(record, id, letter));
                 }
             })?;
         }
-        Ok(())
+        Ok(fetched)
     }
 
-    /// The newest checkpoint, if both topics still have all that it covers.
-    pub(super) fn last_checkpoint(&self) -> Result<Option<LetterCheckpoint>, Failure> {
-        let mut reader = self.open(self.audit())?;
-        let offsets: i64 = reader.unread().values().map(|span| span.end).sum();
-        if offsets < MIN_AUDIT_RECORDS as i64 {
+    /// A source's newest checkpoint, if both topics still have all that it covers. Blocks.
+    pub(crate) fn last_checkpoint(&self) -> Result<Option<LetterCheckpoint>, Failure> {
+        let mut reader = self.open(AUDIT, &self.topics.audit_topic())?;
+        if reader.end_offsets().values().sum::<i64>() < MIN_AUDIT_RECORDS as i64 {
             return Ok(None);
         }
-        let connector = &self.log.connector;
-        let key = LetterCheckpoint::key(connector);
+        let key = LetterCheckpoint::key(&self.connector);
         let mut newest = None;
+        let mut fetched = 0;
         reader.search(&key, &mut |record| {
-            self.count_record();
+            fetched += 1;
             if record.key() == Some(key.as_slice())
                 && let Some(value) = record.payload()
-                && let Some(checkpoint) = LetterCheckpoint::decode(value, connector)
+                && let Some(checkpoint) = LetterCheckpoint::decode(value, &self.connector)
             {
                 newest = Some(checkpoint);
             }
             newest.is_some()
         })?;
-        let Some(checkpoint) = newest else {
+        let Some(mut checkpoint) = newest else {
             return Ok(None);
         };
-        let ids = [checkpoint.letters.topic_id, checkpoint.audit.topic_id];
-        let is_intact = self.topic_ids()? == Some(ids)
-            && self.is_intact(self.letters(), &checkpoint.letters)?
-            && self.is_intact(self.audit(), &checkpoint.audit)?;
-        Ok(is_intact.then_some(checkpoint))
+        checkpoint.tally.records_read = fetched;
+        let topics = self.topic_names();
+        let never = CancellationToken::new();
+        let change = checkpoint.read_on(self, &topics, Anchors::Only, &never, &mut |_, _| {})?;
+        // A deletion counts even if it removed only settled records, because it changes which copy of an
+        // event an audit record settles.
+        Ok((change == TopicChange::Grown).then_some(checkpoint))
     }
 
-    /// The record of a checkpoint that covers `news` and the audit records since, if one is due.
-    pub(super) fn next_checkpoint(
+    /// The record of a checkpoint that covers `progress` and the audit records since, if one is due.
+    pub(crate) async fn next_checkpoint(
         &self,
-        mut news: News,
+        mut progress: LetterCheckpoint,
     ) -> Result<Option<Record<'static>>, Failure> {
-        self.read_audit(&mut news)?;
-        if !LetterCheckpoint::is_due(news.audit_records, &news.progress.tally.ledger) {
-            return Ok(None);
-        }
-        // They may be pending letters in the format of a later release.
-        if news.foreign > 0 {
-            return Err(Failure::config(
-                "the dead-letter topic has records that are not dead letters of a source",
-            ));
-        }
-        let Some([letters, audit]) = self.topic_ids()? else {
-            return Err(Failure::config("Kafka reports no topic ids"));
-        };
-        let mut checkpoint = news.progress;
-        checkpoint.letters.topic_id = letters;
-        checkpoint.audit.topic_id = audit;
-        checkpoint
-            .into_record(&self.log.connector, &self.audit_topic, wall_clock_ms())
-            .map(Some)
-            .map_err(|error| Failure::internal("encode a checkpoint").caused_by(error))
-    }
-
-    fn read_audit(&self, news: &mut News) -> Result<(), Failure> {
-        let LetterCheckpoint {
-            audit: progress,
-            tally,
-            ..
-        } = &mut news.progress;
-        let mut records = 0;
-        news.audited = self.read_new(self.audit(), progress, &mut |record| {
-            records += 1;
-            if let Some(audit) = self.log.audit(record.payload()) {
-                tally.add_audit(&audit);
+        self.blocking(move |log| {
+            log.read_new_audits(&mut progress)?;
+            let change = progress.letters.change.max(progress.audit.change);
+            if !progress.is_due() || change != TopicChange::Grown {
+                return Ok(None);
             }
-        })?;
-        news.audit_records += records;
-        Ok(())
+            // They may be pending letters in the format of a later release.
+            if progress.tally.foreign > 0 {
+                return Err(Failure::config(
+                    "the dead-letter topic has records that are not dead letters of a source",
+                ));
+            }
+            if progress.letters.topic_id == 0 || progress.audit.topic_id == 0 {
+                return Err(Failure::config("Kafka reports no topic ids"));
+            }
+            progress
+                .into_record(&log.connector, &log.topics.audit_topic(), wall_clock_ms())
+                .map(Some)
+                .map_err(|error| Failure::internal("encode a checkpoint").caused_by(error))
+        })
+        .await
     }
 
-    /// Passes the records after `progress` to `on_record`, and returns the end offsets. It begins with the last
-    /// record of `progress`, so that a truncation since the checkpoint was checked cannot hide a record.
+    fn read_new_audits(&self, progress: &mut LetterCheckpoint) -> Result<(), Failure> {
+        let topic = self.topics.audit_topic();
+        self.read_new(&topic, progress, &mut |tally, record| {
+            tally.read_audit(self, record);
+        })
+    }
+
+    /// Fails after a truncation since the checkpoint was checked, which could hide a record.
     fn read_new(
         &self,
-        topic: (&str, &str),
-        progress: &mut TopicProgress,
-        on_record: &mut dyn FnMut(&BorrowedMessage<'_>),
-    ) -> Result<EndOffsets, Failure> {
-        let mut reader = self.open(topic)?;
-        let retained = reader.unread();
-        let mut unread = retained.clone();
-        for (partition, span) in &mut unread {
-            if let Some(last) = progress.partitions.get(partition) {
-                span.start = last.offset;
-            }
-        }
-        reader.limit_to(&unread);
-        let mut unconfirmed: BTreeSet<i32> = progress.partitions.keys().copied().collect();
-        reader.read_rest(&mut |record| {
-            self.count_record();
-            let partition = record.partition();
-            if !unconfirmed.contains(&partition) {
-                let log_start = retained.get(&partition).map_or(0, |span| span.start);
-                progress.advance(record, log_start);
-                on_record(record);
-            } else if progress.ends_with(record) {
-                unconfirmed.remove(&partition);
-            }
-        })?;
-        if !unconfirmed.is_empty() {
-            let (what, name) = topic;
+        topic: &str,
+        progress: &mut LetterCheckpoint,
+        on_record: &mut dyn FnMut(&mut LetterTally, &BorrowedMessage<'_>),
+    ) -> Result<(), Failure> {
+        let topics = [topic.to_owned()];
+        let never = CancellationToken::new();
+        let change = progress.read_on(self, &topics, Anchors::OfGrownLogs, &never, on_record)?;
+        if change >= TopicChange::Truncated {
             return Err(Failure::retriable(format!(
-                "read {what} {name:?}: it was truncated or recreated meanwhile"
+                "read topic {topic:?}: it was truncated or recreated meanwhile"
             )));
         }
-        Ok(retained
-            .into_iter()
-            .map(|(partition, span)| (partition, span.end))
-            .collect())
-    }
-
-    /// Whether the topic has only grown since `progress`.
-    fn is_intact(&self, topic: (&str, &str), progress: &TopicProgress) -> Result<bool, Failure> {
-        let mut reader = self.open(topic)?;
-        if !progress.is_retained(&reader.unread()) {
-            return Ok(false);
-        }
-        let last_records: BTreeMap<i32, Range<i64>> = progress
-            .partitions
-            .iter()
-            .map(|(partition, last)| (*partition, last.offset..last.offset + 1))
-            .collect();
-        reader.limit_to(&last_records);
-        let mut confirmed = 0;
-        reader.read_rest(&mut |record| {
-            self.count_record();
-            confirmed += usize::from(progress.ends_with(record));
-        })?;
-        Ok(confirmed == last_records.len())
-    }
-
-    /// The ids of the dead-letter topic and the audit topic, if both have one.
-    fn topic_ids(&self) -> Result<Option<[u128; 2]>, Failure> {
-        let topics = [self.log.topics.topic.clone(), self.audit_topic.clone()];
-        let found = self.log.reader()?.topic_ids(&topics)?;
-        let ids = topics.map(|topic| found.get(&topic).copied().unwrap_or(0));
-        Ok((!ids.contains(&0)).then_some(ids))
-    }
-
-    fn open(&self, topic: (&str, &str)) -> Result<StateReader, Failure> {
-        StateReader::open(
-            ReadEnd::HighWatermark,
-            &self.log.properties,
-            GROUP,
-            topic,
-            IfMissing::Empty,
-        )
-    }
-
-    fn letters(&self) -> (&str, &str) {
-        (LETTERS, &self.log.topics.topic)
-    }
-
-    fn audit(&self) -> (&str, &str) {
-        (AUDIT, &self.audit_topic)
-    }
-
-    fn count_record(&self) {
-        self.records_read.set(self.records_read.get() + 1);
-    }
-}
-
-fn pending_letter(record: &BorrowedMessage<'_>, id: LetterId, letter: Letter) -> FoundLetter {
-    FoundLetter {
-        letter,
-        id,
-        partition: record.partition(),
-        offset: record.offset(),
-        time_ms: record.timestamp().to_millis(),
-        settled: None,
+        Ok(())
     }
 }
 

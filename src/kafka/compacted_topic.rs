@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
 use super::{
-    ClientErrors, EndOffsets, Follower, IfMissing, LoggingContext, PolledProducer, Role, Settings,
-    Tailer, failed_with, read_topic, storage_producer,
+    ClientErrors, EndOffsets, Follower, IfMissing, LoggingContext, PolledProducer, ReadEnd, Role,
+    Settings, StateReader, Tailer, failed_with, storage_producer,
 };
 use crate::common::error::Failure;
 use crate::common::log::warn;
@@ -102,10 +102,10 @@ impl<C: TopicContent> CompactedTopic<C> {
         let name = topic.to_owned();
         let reading = tokio::task::spawn_blocking(move || {
             let mut state = Materialized::default();
-            let label_and_topic = (what, name.as_str());
-            state.next = read_topic(&java, GROUP, label_and_topic, IfMissing::Fail, |record| {
-                state.apply(record)
-            })?;
+            let end = ReadEnd::HighWatermark;
+            let mut reader = StateReader::open(end, &java, GROUP, (what, &name), IfMissing::Fail)?;
+            state.next = reader.end_offsets();
+            reader.read_rest(&mut |record| state.apply(record))?;
             Ok::<_, Failure>(state)
         });
         let attempt = format!("read {what} {topic:?}");

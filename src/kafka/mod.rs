@@ -43,8 +43,9 @@ pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
 };
 pub(crate) use consumer::{
-    Consumer, EndOffsets, Follower, IfMissing, ReadEnd, ScanStart, ScannedPartition, StateReader,
-    Tailer, TopicReader, ignore_if_retried, read_topic, scan_ranges,
+    Anchor, Anchors, Consumer, EndOffsets, Follower, IfMissing, PartitionCursor, ReadEnd,
+    ScanStart, ScannedPartition, StateReader, Tailer, TopicChange, TopicCursor, TopicReader,
+    ignore_if_retried, scan_ranges,
 };
 use consumer::{READ_UNCOMMITTED, read_failure};
 pub(crate) use context::{

@@ -58,10 +58,10 @@ pub(crate) use hidden_names::{
 };
 pub(crate) use horizon::{
     ChangeCounts, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch,
-    FollowedTopic, Horizon, HorizonTracker, LateJoin, LogAnchor, LogHistory, MissingEvents,
-    NewestRow, OutboxLoss, OutboxLossKind, ROWS_DELETED, ReadPartition, RecoveryMark, RowChecksum,
-    RowScope, SkippedRows, StoredRouting, TableBaseline, UnverifiedPeriod, VerifiedPosition,
-    VerifiedRouting, Witness, XidRanges, XminSample, event_key,
+    FollowedTopic, Horizon, HorizonTracker, LateJoin, LogHistory, MissingEvents, NewestRow,
+    OutboxLoss, OutboxLossKind, ROWS_DELETED, ReadPartition, RecoveryMark, RowChecksum, RowScope,
+    SkippedRows, StoredRouting, TableBaseline, UnverifiedPeriod, VerifiedPosition, VerifiedRouting,
+    Witness, XidRanges, XminSample, event_key,
 };
 use kafka::KafkaStore;
 use kept::KeptRecord;

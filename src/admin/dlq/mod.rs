@@ -156,14 +156,18 @@ impl<'c> Queue<'c> {
             .await?;
             return Ok(0);
         }
-        let reading = source::each(&self.log, all, async |found| {
+        let take = async |found| {
             if filter.takes(Entry::Source(&found)) {
                 visit(Entry::Source(&found))
             } else {
                 Ok(())
             }
-        });
-        Ok(reading.await?.foreign)
+        };
+        if all {
+            self.log.read(take).await
+        } else {
+            Ok(self.log.read_pending(take).await?.tally.foreign)
+        }
     }
 
     /// Visits every pending record in order, with its predecessors.

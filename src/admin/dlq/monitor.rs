@@ -1,8 +1,8 @@
 //! Counts a connector's pending dead-letter records, and notices when Kafka loses them.
 //!
 //! The count comes from the two topics alone, so it covers every task, process and command. They are read
-//! once, and then from the last offsets. Only a deletion makes the monitor read them again in full. A listing
-//! of a source's queue makes the monitor read on at once, and then reads only the records that it shows.
+//! once, and then from the last offsets. Only a deletion or a truncation makes the monitor read them again in full.
+//! A listing of a source's queue makes the monitor read on at once, and then reads only the records that it shows.
 //!
 //! A source's monitor begins at the last checkpoint, and writes the next one. The commands alone would not
 //! do, because the running connector adds an audit record for each aggregate that they release.
@@ -10,14 +10,13 @@
 //! Records that were lost while no process ran cannot be counted. The only sign of such a loss is an audit
 //! topic without its dead-letter topic, which causes a warning.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::Message as _;
-use rdkafka::message::BorrowedMessage;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::info;
 
@@ -25,9 +24,9 @@ use super::replay_counter::ReplayCounter;
 use super::source::write_checkpoint;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::{Connector, DeadLetters, Definition, Worker};
-use crate::deadletter::{Action, Audit, LetterCheckpoint, LetterTally, Log, loss_warning};
-use crate::kafka::{Offsets, ScanStart, ScannedPartition};
+use crate::config::{Connector, Definition, Worker};
+use crate::deadletter::{Action, LetterCheckpoint, LetterPlaces, Log, loss_warning};
+use crate::kafka::{Anchors, TopicChange};
 use crate::observability::{DeadLetterOutcomes, Telemetry};
 use crate::offset::PossibleLosses;
 use crate::outbound::credentials::{CredentialSource, Credentials};
@@ -71,16 +70,18 @@ impl Monitor {
         );
         let cancel = CancellationToken::new();
         let counter = Counter {
-            topics: errors.dead_letters.clone()?,
+            topic: errors.dead_letters.as_ref()?.topic.clone(),
             worker: Arc::clone(worker),
             connector: connector.clone(),
             credentials: CredentialSource::new(definition.clone(), credentials),
             telemetry: telemetry.clone(),
             losses: losses.clone(),
             cancel: cancel.clone(),
-            seen: Seen::default(),
+            progress: LetterCheckpoint::default(),
+            missing: LetterPlaces::new(),
+            replays: HashMap::new(),
+            lost_replays: LostReplays::default(),
             replay_counter: ReplayCounter::new(telemetry),
-            no_checkpoint_until: Instant::now(),
         };
         let thread = crate::common::background::spawn("dlq-monitor", async move || {
             counter.run(queries).await
@@ -93,7 +94,7 @@ impl Monitor {
 }
 
 struct Counter {
-    topics: DeadLetters,
+    topic: String,
     worker: Arc<Worker>,
     connector: Connector,
     credentials: Arc<CredentialSource>,
@@ -102,21 +103,10 @@ struct Counter {
     losses: PossibleLosses,
     /// Ends a scan, which blocks the thread.
     cancel: CancellationToken,
-    seen: Seen,
     replay_counter: ReplayCounter,
-    /// An attempt that fails may have read both topics in full.
-    no_checkpoint_until: Instant,
-}
-
-/// What has been read of both topics.
-#[derive(Default)]
-struct Seen {
-    topic_ids: BTreeMap<String, u128>,
-    log_starts: Offsets,
-    next: Offsets,
-    tally: LetterTally,
-    /// Records of the audit topic since the last checkpoint that this monitor has read or attempted.
-    audit_records: usize,
+    progress: LetterCheckpoint,
+    /// Records that were pending before the topics lost records, and have not been read again since.
+    missing: LetterPlaces,
     /// When each of a sink's events was first replayed.
     replays: HashMap<String, i64>,
     lost_replays: LostReplays,
@@ -135,32 +125,33 @@ impl Counter {
             }
         }
         while let Some(log) = self.log() {
-            let before = self.seen.next.clone();
-            let audit_records = self.seen.audit_records;
+            let records_read = self.progress.tally.records_read;
+            let audit_records = self.progress.tally.audit_records;
             let count = self.count(&log).await;
             self.telemetry.dead_letters_pending(count.as_ref().copied());
             if let (Err(failure), false) = (&count, has_failed || self.cancel.is_cancelled()) {
                 info!("cannot count the pending dead-letter records: {failure}");
             }
             has_failed = count.is_err();
+            let tally = &self.progress.tally;
+            let is_busy = records_read > 0 && records_read != tally.records_read;
             if let (Some(query), false) = (query.take(), has_failed) {
                 // The request may have timed out.
-                let _ = query.send(self.seen.tally.ledger.sample(super::MAX_LISTED_RECORDS));
+                let _ = query.send(tally.ledger.sample(super::MAX_LISTED_RECORDS));
             }
             // One checkpoint after a burst of audit records is enough.
-            if !has_failed && audit_records == self.seen.audit_records {
+            if !has_failed && audit_records == tally.audit_records {
                 self.checkpoint_if_due(&log).await;
             }
             pause = match count {
-                _ if self.seen.is_full() => {
-                    self.seen = Seen::default();
+                _ if self.is_full() => {
+                    self.missing.clear();
+                    self.start_over();
                     FULL_INTERVAL
                 }
                 Err(failure) if failure.is_about_rights() => DENIED_INTERVAL,
                 Err(failure) if failure.class() != Class::Retriable => BUSY_INTERVAL,
-                Ok(_) if !before.is_empty() && before != self.seen.next => {
-                    (pause * 2).min(BUSY_INTERVAL)
-                }
+                Ok(_) if is_busy => (pause * 2).min(BUSY_INTERVAL),
                 _ => INTERVAL / 2,
             };
             query = tokio::select! {
@@ -170,25 +161,13 @@ impl Counter {
         }
     }
 
-    /// Reads the topics again from the last checkpoint, because the count misses a truncation if the
-    /// partition has grown back between two scans.
     async fn checkpoint_if_due(&mut self, log: &Log) {
-        let Connector::Source(source) = &self.connector else {
-            return;
-        };
-        if !LetterCheckpoint::is_due(self.seen.audit_records, &self.seen.tally.ledger)
-            || Instant::now() < self.no_checkpoint_until
-        {
-            return;
-        }
-        self.seen.audit_records = 0;
-        let written = match log.read_pending(drop).await {
-            Ok(news) => write_checkpoint(&self.worker, source, log, news).await,
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = written {
-            info!("cannot write a checkpoint of the dead letters: {failure}");
-            self.no_checkpoint_until = Instant::now() + FULL_INTERVAL;
+        if let (Connector::Source(source), true) = (&self.connector, self.progress.is_due()) {
+            let progress = self.progress.clone();
+            self.progress.tally.audit_records = 0;
+            if let Err(failure) = write_checkpoint(&self.worker, source, log, progress).await {
+                info!("cannot write a checkpoint of the dead letters: {failure}");
+            }
         }
     }
 
@@ -204,60 +183,86 @@ impl Counter {
     }
 
     async fn count(&mut self, log: &Log) -> Result<usize, Failure> {
-        while !self.catch_up(log).await? {
-            self.seen = Seen::default();
+        loop {
+            let mut change = self.read_on(log)?;
+            if change == TopicChange::Deleted {
+                sleep(CONFIRM_MISSING_AFTER).await;
+                change = self.read_on(log)?;
+            }
+            if change == TopicChange::Grown {
+                break;
+            }
+            self.missing.append(&mut self.progress.tally.ledger.pending);
+            self.start_over();
         }
-        let seen = &mut self.seen;
-        let mut count = seen.tally.ledger.pending().len();
+        let lost = std::mem::take(&mut self.missing).len();
+        if lost > 0 {
+            self.report_loss(lost as u64);
+        }
+        let tally = &self.progress.tally;
+        let mut count = tally.ledger.pending.len();
         if let Connector::Sink(sink) = &self.connector {
-            let read = (&seen.tally.ledger, &seen.next, &seen.replays);
-            count += seen.lost_replays.count(sink, log, read).await?;
+            count += self
+                .lost_replays
+                .count(sink, log, tally, &self.replays)
+                .await?;
         } else {
             self.telemetry.dead_letter_outcomes(DeadLetterOutcomes {
-                replayed: seen.tally.replayed,
-                unpublished: seen.tally.discarded + count as u64,
+                replayed: tally.replayed,
+                unpublished: tally.discarded + count as u64,
             });
         }
         Ok(count)
     }
 
-    /// Reads the new records. Returns `false` if earlier ones are gone, and reports those that were pending.
-    async fn catch_up(&mut self, log: &Log) -> Result<bool, Failure> {
-        let reader = log.reader()?;
-        let seen = &mut self.seen;
-        let topic = &self.topics.topic;
-        let both = [topic.clone(), self.topics.audit_topic()];
-        let mut ids = reader.topic_ids(&both)?;
-        if matches!(self.connector, Connector::Source(_))
-            && seen.topic_ids.is_empty()
-            && ids.len() == both.len()
+    /// Reads the new records of both topics. Blocks.
+    fn read_on(&mut self, log: &Log) -> Result<TopicChange, Failure> {
+        let topics = log.topic_names();
+        // This also fails without the ACL to read an empty topic.
+        let ids = log.reader()?.topic_ids(&topics)?;
+        let is_sink = matches!(self.connector, Connector::Sink(_));
+        let progress = &mut self.progress;
+        // A checkpoint would skip missing records that have been settled since.
+        if !is_sink
+            && progress.letters.partitions.is_empty()
+            && self.missing.is_empty()
+            && ids.len() == topics.len()
             && let Some(checkpoint) = log.last_checkpoint()?
         {
-            *seen = Seen::at(checkpoint, &self.topics);
+            *progress = checkpoint;
         }
-        if seen.topic_ids.keys().any(|name| !ids.contains_key(name)) {
-            sleep(CONFIRM_MISSING_AFTER).await;
-            ids = reader.topic_ids(&both)?;
-        }
-        ids.retain(|name, id| seen.topic_ids.entry(name.clone()).or_insert(*id) == id);
-        let intact: Vec<String> = ids.into_keys().collect();
-        let start = ScanStart::Offsets(seen.next.clone());
         let cancel = self.cancel.child_token();
-        let scanned = reader.scan(&intact, &start, &cancel, |record| {
-            if record.topic() == topic {
-                seen.read_letter(record, log, &self.connector);
-            } else if let Some(audit) = seen.read_audit(record, log, &self.connector) {
-                let topic_id = seen.topic_ids.get(record.topic()).copied();
+        let anchors = Anchors::OfGrownLogs;
+        let change = progress.read_on(log, &topics, anchors, &cancel, &mut |tally, record| {
+            if record.topic() == self.topic {
+                let decoded = if is_sink {
+                    sink::decode_letter(record, self.connector.name()).map(|(id, _)| (id, ()))
+                } else {
+                    log.decode(record).map(|(id, _)| (id, ()))
+                };
+                if let Some(found) = tally.read_letter(record, decoded) {
+                    self.missing.remove(&found.place());
+                }
+            } else if let Some(audit) = tally.read_audit(log, record) {
+                let topic_id = ids.get(record.topic()).copied();
                 self.replay_counter
                     .count(&audit, topic_id, record.partition(), record.offset());
+                if is_sink
+                    && audit.action == Action::Replayed
+                    && audit.letter.is_some()
+                    && let Some(event) = audit.event_id
+                {
+                    self.replays.entry(event).or_insert(audit.time_ms);
+                }
             }
-            if seen.is_full() {
+            if tally.ledger.size() + self.replays.len() > MAX_ENTRIES {
                 cancel.cancel();
             }
         });
-        if seen.is_full() {
+        if self.is_full() {
             return Err(Failure::config(format!(
-                "dead-letter topic {topic:?} has more than {MAX_ENTRIES} records"
+                "dead-letter topic {:?} has more than {MAX_ENTRIES} records",
+                self.topic
             ))
             .detail(
                 "Replay or discard them, and then delete old records from it and its audit topic. \
@@ -265,163 +270,37 @@ impl Counter {
             )
             .see("docs/dead-letter-reference.md"));
         }
-        let scanned = scanned?;
-        let is_scanned = |name: &String| scanned.iter().any(|one| one.topic == *name);
-        if let Some(name) = intact.iter().find(|name| !is_scanned(name)) {
-            return Err(
-                Failure::retriable(format!("topic {name:?} has disappeared"))
-                    .coded(LogCode::TopicMissing),
-            );
-        }
-        let lost = seen.lost(topic, &scanned);
-        if lost > 0 {
-            let records = if lost == 1 {
-                "record is"
-            } else {
-                "records are"
-            };
-            let warning = loss_warning(format!(
-                "{lost} pending dead-letter {records} lost: the topic was deleted, or retention or a \
-                 truncation removed records"
-            ));
-            warn!(
-                LogCode::DeadLettersLost,
-                topic,
-                message = warning.as_field()
-            );
-            match self.connector {
-                Connector::Sink(_) => self.telemetry.sink_lost_dead_letters(lost as u64),
-                _ => self.losses.add_lost_dead_letters(lost as u64),
-            }
-        }
-        Ok(seen.advance(scanned) && lost == 0 && intact.len() == seen.topic_ids.len())
-    }
-}
-
-impl Seen {
-    fn at(checkpoint: LetterCheckpoint, topics: &DeadLetters) -> Self {
-        let mut seen = Self {
-            tally: checkpoint.tally,
-            ..Self::default()
-        };
-        for (topic, progress) in [
-            (topics.topic.clone(), checkpoint.letters),
-            (topics.audit_topic(), checkpoint.audit),
-        ] {
-            for (number, last) in progress.partitions {
-                let partition = (topic.clone(), number);
-                seen.log_starts.insert(partition.clone(), last.log_start);
-                seen.next.insert(partition, last.offset + 1);
-            }
-            seen.topic_ids.insert(topic, progress.topic_id);
-        }
-        seen
+        change
     }
 
-    /// A scan that fails continues after `record`.
-    fn pass(&mut self, record: &BorrowedMessage<'_>) {
-        let partition = (record.topic().to_owned(), record.partition());
-        self.next.insert(partition, record.offset() + 1);
-    }
-
-    fn read_letter(&mut self, record: &BorrowedMessage<'_>, log: &Log, of: &Connector) {
-        self.pass(record);
-        let id = if matches!(of, Connector::Sink(_)) {
-            sink::decode_letter(record, of.name()).map(|(id, _)| id)
-        } else {
-            log.decode(record).map(|(id, _)| id)
-        };
-        if let Ok(id) = id {
-            self.tally
-                .ledger
-                .add(id, record.partition(), record.offset());
-        }
-    }
-
-    /// Returns the audit record if it is one of the connector's.
-    fn read_audit(
-        &mut self,
-        record: &BorrowedMessage<'_>,
-        log: &Log,
-        of: &Connector,
-    ) -> Option<Audit> {
-        self.pass(record);
-        self.audit_records += 1;
-        let audit = log.audit(record.payload())?;
-        self.tally.add_audit(&audit);
-        if matches!(of, Connector::Sink(_))
-            && audit.action == Action::Replayed
-            && audit.letter.is_some()
-            && let Some(event) = &audit.event_id
-        {
-            self.replays.entry(event.clone()).or_insert(audit.time_ms);
-        }
-        Some(audit)
+    fn start_over(&mut self) {
+        self.progress = LetterCheckpoint::default();
+        self.replays = HashMap::new();
+        self.lost_replays = LostReplays::default();
     }
 
     fn is_full(&self) -> bool {
-        self.tally.ledger.size() + self.replays.len() > MAX_ENTRIES
+        self.progress.tally.ledger.size() + self.replays.len() > MAX_ENTRIES
     }
 
-    /// The number of pending records that the dead-letter topic no longer has.
-    fn lost(&self, topic: &str, scanned: &[ScannedPartition]) -> usize {
-        let partitions = scanned.iter().filter(|one| one.topic == topic);
-        let retained: HashMap<_, _> = partitions
-            .map(|one| (one.partition, one.log_start..one.end))
-            .collect();
-        let is_lost = |(partition, offset): &(i32, i64)| {
-            retained
-                .get(partition)
-                .is_none_or(|offsets| !offsets.contains(offset))
+    fn report_loss(&self, lost: u64) {
+        let records = if lost == 1 {
+            "record is"
+        } else {
+            "records are"
         };
-        self.tally.ledger.pending().filter(is_lost).count()
-    }
-
-    /// Moves to the end of a scan. Returns whether every partition has only grown.
-    fn advance(&mut self, scanned: Vec<ScannedPartition>) -> bool {
-        let mut has_only_grown = true;
-        for one in scanned {
-            let partition = (one.topic, one.partition);
-            let start = self.log_starts.insert(partition.clone(), one.log_start);
-            let next = self.next.insert(partition, one.end);
-            has_only_grown &= start.is_none_or(|start| start == one.log_start);
-            has_only_grown &= next.is_none_or(|next| next <= one.end);
-        }
-        has_only_grown
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::deadletter::LetterId;
-
-    fn scanned(topic: &str, log_start: i64, end: i64) -> Vec<ScannedPartition> {
-        vec![ScannedPartition {
-            topic: topic.to_owned(),
-            partition: 0,
-            log_start,
-            from: 0,
-            end,
-        }]
-    }
-
-    #[test]
-    fn a_pending_record_is_lost_outside_the_retained_offsets() {
-        for (topic, log_start, end, lost, has_only_grown) in [
-            ("dlq", 0, 9, 0, true),
-            ("dlq", 3, 5, 0, false),
-            ("dlq", 4, 5, 1, false),
-            ("dlq", 0, 3, 2, false),
-            ("dlq.audit", 0, 5, 2, true),
-        ] {
-            let mut seen = Seen::default();
-            seen.tally.ledger.add(LetterId::of(&["a"]), 0, 3);
-            seen.tally.ledger.add(LetterId::of(&["b"]), 0, 4);
-            assert!(seen.advance(scanned("dlq", 0, 5)));
-            let now = scanned(topic, log_start, end);
-            assert_eq!(seen.lost("dlq", &now), lost, "{now:?}");
-            assert_eq!(seen.advance(now), has_only_grown, "{log_start}..{end}");
+        let warning = loss_warning(format!(
+            "{lost} pending dead-letter {records} lost: the topic was deleted, or retention or a \
+             truncation removed records"
+        ));
+        warn!(
+            LogCode::DeadLettersLost,
+            topic = self.topic,
+            message = warning.as_field()
+        );
+        match self.connector {
+            Connector::Sink(_) => self.telemetry.sink_lost_dead_letters(lost),
+            _ => self.losses.add_lost_dead_letters(lost),
         }
     }
 }

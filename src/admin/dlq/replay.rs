@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::repeats::Repeats;
-use super::source::{Auditor, Source, checkpoint_after_command, each};
+use super::source::{Auditor, Source, checkpoint_after_command};
 use super::{Entry, Predecessors, Selection, Settled, letters};
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
@@ -22,7 +22,7 @@ use crate::common::record::{Now, wall_clock_ms};
 use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::deadletter::{
-    Action, Audit, Body, ErrorStage, FoundLetter, Letter, Log, News, RowOperation, Tail,
+    Action, Audit, Body, ErrorStage, FoundLetter, Letter, LetterCheckpoint, Log, RowOperation, Tail,
 };
 use crate::kafka::EndOffsets;
 use crate::postgres::{Session, literal};
@@ -119,12 +119,12 @@ impl<'c> Replay<'c> {
 
     pub(super) async fn run(mut self, filter: &Selection) -> Result<Settled, Failure> {
         let mut earlier = Predecessors::default();
-        let news = self
+        let progress = self
             .pass(move |found| earlier.admits(filter, Entry::Source(found), Action::Replayed))
             .await?;
-        let audit_ends = news.audit_ends();
+        let audit_ends = progress.audit_ends();
         // Before the handover, whose passes then skip what was just replayed.
-        checkpoint_after_command(self.source, &self.log, news, self.published).await;
+        checkpoint_after_command(self.source, &self.log, progress, self.published).await;
         let freed: HashSet<Vec<u8>> = self.freed.difference(&self.stuck).cloned().collect();
         // A handover publishes later records too, and can pause the connector. Without it, the connector
         // releases the aggregate once none of its records is pending.
@@ -160,14 +160,13 @@ impl<'c> Replay<'c> {
     async fn pass(
         &mut self,
         mut wanted: impl FnMut(&FoundLetter) -> Result<bool, Failure>,
-    ) -> Result<News, Failure> {
+    ) -> Result<LetterCheckpoint, Failure> {
         let log = self.log.clone();
-        let news = each(&log, false, async |found| {
-            self.letter(&found.letter, wanted(&found)?).await
-        })
-        .await?;
+        let progress = log
+            .read_pending(async |found| self.letter(&found.letter, wanted(&found)?).await)
+            .await?;
         self.note().await?;
-        Ok(news)
+        Ok(progress)
     }
 
     async fn letter(&mut self, letter: &Letter, wanted: bool) -> Result<(), Failure> {

@@ -1,13 +1,11 @@
 //! The dead-letter queue of a source.
 
-use tokio::sync::mpsc;
-
 use super::{Entry, Predecessors, Selection};
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::record::wall_clock_ms;
 use crate::config::{DeadLetters, SourceConnector, Worker};
-use crate::deadletter::{Action, Audit, DiscardedLetters, FoundLetter, Letter, Log, News};
+use crate::deadletter::{Action, Audit, DiscardedLetters, Letter, LetterCheckpoint, Log};
 use crate::producer::Producer;
 use crate::publish::produce;
 
@@ -73,32 +71,6 @@ impl Auditor {
     }
 }
 
-/// Hands the pending letters to `take`, in order, while the topic is read; with `all`, also the others.
-pub(super) async fn each(
-    log: &Log,
-    all: bool,
-    mut take: impl AsyncFnMut(FoundLetter) -> Result<(), Failure>,
-) -> Result<News, Failure> {
-    let (sender, mut found) = mpsc::channel(64);
-    // Nobody receives any more only after a failure, which ends the command.
-    let send = move |letter: FoundLetter| drop(sender.blocking_send(letter));
-    let reading = async move {
-        if all {
-            log.read(send).await
-        } else {
-            log.read_pending(send).await
-        }
-    };
-    let taking = async move {
-        while let Some(letter) = found.recv().await {
-            take(letter).await?;
-        }
-        Ok(())
-    };
-    let (news, taken) = tokio::join!(reading, taking);
-    taken.and(news)
-}
-
 /// Marks the matching pending records as discarded.
 pub(super) async fn discard(
     source: Source<'_>,
@@ -110,18 +82,19 @@ pub(super) async fn discard(
     let mut audits = Auditor::open(source, by).await?;
     let mut audited = Vec::new();
     let mut earlier = Predecessors::default();
-    let news = each(log, false, async |found| {
-        if earlier.admits(filter, Entry::Source(&found), Action::Discarded)? {
-            audited.push(audits.of(&found.letter, Action::Discarded));
-        }
-        Ok(())
-    })
-    .await?;
+    let progress = log
+        .read_pending(async |found| {
+            if earlier.admits(filter, Entry::Source(&found), Action::Discarded)? {
+                audited.push(audits.of(&found.letter, Action::Discarded));
+            }
+            Ok(())
+        })
+        .await?;
     if audited.is_empty() {
         return Err(filter.no_match());
     }
     audits.write(&audited).await?;
-    checkpoint_after_command(source, log, news, audited.len()).await;
+    checkpoint_after_command(source, log, progress, audited.len()).await;
     Ok(DiscardedLetters::of(&audited))
 }
 
@@ -130,11 +103,11 @@ pub(super) async fn discard(
 pub(super) async fn checkpoint_after_command(
     (worker, connector, _): Source<'_>,
     log: &Log,
-    news: News,
+    progress: LetterCheckpoint,
     settled: usize,
 ) {
-    if news.may_need_checkpoint(settled)
-        && let Err(failure) = write_checkpoint(worker, connector, log, news).await
+    if progress.may_be_due(settled)
+        && let Err(failure) = write_checkpoint(worker, connector, log, progress).await
     {
         note!("cannot write a checkpoint of the dead letters: {failure}");
     }
@@ -145,9 +118,9 @@ pub(super) async fn write_checkpoint(
     worker: &Worker,
     connector: &SourceConnector,
     log: &Log,
-    news: News,
+    progress: LetterCheckpoint,
 ) -> Result<(), Failure> {
-    let Some(record) = log.next_checkpoint(news).await? else {
+    let Some(record) = log.next_checkpoint(progress).await? else {
         return Ok(());
     };
     let mut producer = produce::open(worker, connector, "dlq")?;

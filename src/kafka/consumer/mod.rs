@@ -1,5 +1,6 @@
 //! Reads Kafka with manually assigned partitions. No consumer here joins or commits to a group.
 
+mod cursor;
 mod follower;
 mod reader;
 #[cfg(test)]
@@ -13,9 +14,10 @@ use std::sync::Arc;
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
+pub(crate) use cursor::{Anchor, Anchors, PartitionCursor, TopicChange, TopicCursor};
 pub(crate) use follower::{Follower, Tailer};
 pub(crate) use reader::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
-pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, StateReader, read_topic};
+pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, StateReader};
 
 use super::{LoggingContext, Settings, classify, describe, failed, failed_with};
 use crate::common::error::{Class, Failure};

@@ -120,10 +120,7 @@ impl TopicReader {
                 .min(ends[partition])
                 .max(0);
         }
-        let ranges = ranges(&starts, &ends);
-        if !ranges.is_empty() {
-            Scan::new(&self.settings, &[GROUP], &attempt, cancel)?.read_all(ranges, on_record)?;
-        }
+        self.read_ranges(&starts, &ends, &attempt, cancel, on_record)?;
         let scanned = |(partition, log_start): (TopicPartition, i64)| ScannedPartition {
             log_start,
             from: starts[&partition],
@@ -132,6 +129,22 @@ impl TopicReader {
             partition: partition.1,
         };
         Ok(list(Offset::Beginning)?.into_iter().map(scanned).collect())
+    }
+
+    /// Creates a client only if there is something to fetch.
+    pub(super) fn read_ranges(
+        &self,
+        starts: &Offsets,
+        ends: &Offsets,
+        attempt: &str,
+        cancel: &CancellationToken,
+        on_record: impl FnMut(&BorrowedMessage<'_>),
+    ) -> Result<(), Failure> {
+        let ranges = ranges(starts, ends);
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        Scan::new(&self.settings, &[GROUP], attempt, cancel)?.read_all(ranges, on_record)
     }
 
     /// The high watermarks of those `topics` that exist.
@@ -266,7 +279,7 @@ impl TopicReader {
     }
 
     /// Those of `topics` that exist, or that the principal may not even describe.
-    fn described_topics(
+    pub(super) fn described_topics(
         &self,
         topics: &BTreeSet<&str>,
         attempt: &str,
@@ -288,7 +301,7 @@ impl TopicReader {
         Ok(existing)
     }
 
-    fn list(
+    pub(super) fn list(
         &self,
         partitions: &[TopicPartition],
         at: Offset,
@@ -317,11 +330,11 @@ pub(crate) fn scan_ranges(
     Scan::new(settings, &overrides, attempt, cancel)?.read(ranges, &mut on_record)
 }
 
-fn topic_failure(topic: &TopicDescription, code: Code) -> Failure {
+pub(super) fn topic_failure(topic: &TopicDescription, code: Code) -> Failure {
     read_failure(&format!("read topic {:?}", topic.name), code)
 }
 
-fn describe_attempt(topics: &BTreeSet<&str>) -> String {
+pub(super) fn describe_attempt(topics: &BTreeSet<&str>) -> String {
     let named: Vec<_> = topics.iter().take(NAMED_TOPICS).collect();
     let more = and_more((topics.len() - named.len()) as u64);
     format!("read topics {named:?}{more}")

@@ -48,27 +48,6 @@ pub(crate) enum ReadEnd {
     Uncommitted,
 }
 
-/// Passes each committed record of a topic to `on_record`, in order per partition, up to the
-/// current high watermarks, and returns those. `label_and_topic` is a description for error
-/// messages and the topic name. `group` also names the client, and is never joined. Blocks.
-pub(crate) fn read_topic(
-    java: &KafkaProperties,
-    group: &str,
-    label_and_topic: (&str, &str),
-    if_missing: IfMissing,
-    mut on_record: impl FnMut(&BorrowedMessage<'_>),
-) -> Result<EndOffsets, Failure> {
-    let end = ReadEnd::HighWatermark;
-    let mut reader = StateReader::open(end, java, group, label_and_topic, if_missing)?;
-    let ends = reader
-        .ends
-        .iter()
-        .map(|((_, id), end)| (*id, *end))
-        .collect();
-    reader.read_rest(&mut on_record)?;
-    Ok(ends)
-}
-
 /// Reads the committed records that a topic had when the reader was opened. Its methods block.
 pub(crate) struct StateReader {
     topic: String,
@@ -83,7 +62,8 @@ pub(crate) struct StateReader {
 }
 
 impl StateReader {
-    /// Lists the topic's offsets. The arguments are those of [`read_topic`].
+    /// Lists the topic's offsets. `what` describes the topic in error messages. `group` also names the
+    /// client, and is never joined.
     pub(crate) fn open(
         end: ReadEnd,
         java: &KafkaProperties,
@@ -120,14 +100,9 @@ impl StateReader {
         })
     }
 
-    /// The unread offsets of each partition. At first, those are all that it retains.
-    pub(crate) fn unread(&self) -> BTreeMap<i32, Range<i64>> {
-        self.starts
-            .iter()
-            .filter_map(|(partition, start)| {
-                Some((partition.1, *start..*self.ends.get(partition)?))
-            })
-            .collect()
+    /// Where the unread part of each partition ends.
+    pub(crate) fn end_offsets(&self) -> EndOffsets {
+        self.ends.iter().map(|((_, id), end)| (*id, *end)).collect()
     }
 
     /// The partition to which Java's producer sends `key`.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::log_history::LogHistory;
+use crate::kafka::Anchor;
 
 // The offset is written many times a second, so it has read positions for only so many topics and partitions.
 pub(super) const TOPICS_STORED: usize = 32;
@@ -29,15 +30,8 @@ pub(crate) struct FollowedTopic {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReadPartition {
     pub(crate) end: i64,
-    pub(crate) anchor: Option<LogAnchor>,
-}
-
-/// The last record that was read from a partition. A log that was truncated and has grown again has a record
-/// with another checksum at this offset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LogAnchor {
-    pub(crate) offset: i64,
-    pub(crate) checksum: u32,
+    /// Its digest has 32 bits.
+    pub(crate) anchor: Option<Anchor>,
 }
 
 /// Removes the read positions, and then the topics, that do not fit into a stored offset.

@@ -30,7 +30,7 @@ pub(crate) use checkpoints::Checkpoint;
 pub(crate) use deletes::DeleteStatistics;
 use deletes::EarlierDeletes;
 pub(crate) use delivered::{ComparedEvents, DeliveredEvents, EventBatch, event_key};
-pub(crate) use followed_topic::{FollowedTopic, LogAnchor, ReadPartition};
+pub(crate) use followed_topic::{FollowedTopic, ReadPartition};
 pub(crate) use log_history::LogHistory;
 pub(crate) use outbox_loss::{OutboxLoss, OutboxLossKind};
 pub(crate) use skipped::SkippedRows;

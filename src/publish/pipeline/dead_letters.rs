@@ -2,7 +2,6 @@
 //! every later event of that aggregate is dead-lettered too.
 
 use std::future::pending;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -330,20 +329,15 @@ impl DeadLetterQueue {
 impl AggregateOrder {
     /// Loads the unresolved dead-letter records and starts following the audit topic.
     async fn recover(log: &Log, read_from: ReadFrom) -> Result<Self, Failure> {
-        let (sender, found) = mpsc::channel();
-        let news = log
-            .read_pending(move |found| {
+        let mut waiting = Waiting::default();
+        let progress = log
+            .read_pending(async |found| {
                 let reread_after = read_from.reread_after(&found.letter);
-                // The receiver lives until the whole topic is read.
-                let _ = sender.send((found.id, found.letter.aggregate, reread_after));
+                waiting
+                    .recover(found.id, found.letter.aggregate.as_deref(), reread_after)
+                    .map_err(limit_failure)
             })
             .await?;
-        let mut waiting = Waiting::default();
-        for (id, aggregate, reread_after) in found {
-            waiting
-                .recover(id, aggregate.as_deref(), reread_after)
-                .map_err(limit_failure)?;
-        }
         if !waiting.is_idle() {
             info!(
                 "dead-letter records are pending; later events of their aggregates also go to the dead-letter topic"
@@ -351,7 +345,7 @@ impl AggregateOrder {
         }
         Ok(Self {
             waiting,
-            tail: log.follow(&news.audit_ends())?,
+            tail: log.follow(&progress.audit_ends())?,
             paused_until: None,
         })
     }

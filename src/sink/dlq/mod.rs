@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::apply::inbox;
@@ -30,9 +29,8 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{
-    Action, Audit, DiscardedLetters, FoundLetter, Ledger, LetterId, Log, Unlike,
+    Action, Audit, DiscardedLetters, FoundLetter, LetterId, LetterTally, Log, Unlike,
 };
-use crate::kafka::Offsets;
 use crate::postgres::Transactional;
 use blocks::{Aggregate, LetterPosition};
 pub(super) use overtaken::database_time_us;
@@ -201,19 +199,11 @@ async fn scan(
     log: &Log,
     mut visit: impl FnMut(Found) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (sender, mut receiver) = mpsc::channel::<Found>(READ_AHEAD);
     let connector = sink.name.clone();
     let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
-    // The receiver is gone only after a failure or a cancellation.
-    let reading = log.read_as(decode, move |found| drop(sender.blocking_send(found)));
-    let visiting = async move {
-        while let Some(found) = receiver.recv().await {
-            visit(found)?;
-        }
-        Ok::<(), Failure>(())
-    };
-    let (read, visited) = tokio::join!(reading, visiting);
-    visited?;
+    let read = log
+        .read_as(READ_AHEAD, decode, async |found| visit(found))
+        .await;
     read.map(drop)
 }
 
@@ -222,20 +212,21 @@ async fn scan(
 pub(crate) struct LostReplays {
     events: HashSet<String>,
     compared_at: Option<Instant>,
-    /// The topics' offsets at the time of `count`.
-    offsets: Offsets,
+    /// How many records had been read of the topics at the time of `count`.
+    records_read: u64,
     count: usize,
 }
 
 impl LostReplays {
-    /// `ledger` and `replays` hold the topics up to `offsets`. Reads them again only while events are lost.
+    /// `tally` and `replays` hold what has been read of the topics. Reads them again only while events are lost.
     pub(crate) async fn count(
         &mut self,
         sink: &SinkConnector,
         log: &Log,
-        (ledger, offsets, replays): (&Ledger, &Offsets, &HashMap<String, i64>),
+        tally: &LetterTally,
+        replays: &HashMap<String, i64>,
     ) -> Result<usize, Failure> {
-        let is_stale = !self.events.is_empty() && self.offsets != *offsets;
+        let is_stale = !self.events.is_empty() && self.records_read != tally.records_read;
         if !is_stale
             && self
                 .compared_at
@@ -261,7 +252,7 @@ impl LostReplays {
                 if found.settled.is_none()
                     && let Some(id) = found.letter.get("event.id")
                     && events.contains(id)
-                    && !ledger.is_pending(found.id, found.partition, found.offset)
+                    && !tally.ledger.pending.contains(&found.place())
                 {
                     count += 1;
                 }
@@ -269,7 +260,7 @@ impl LostReplays {
             })
             .await?;
             self.count = count;
-            self.offsets = offsets.clone();
+            self.records_read = tally.records_read;
         }
         self.events = events;
         self.compared_at = Some(Instant::now());

@@ -113,26 +113,25 @@ pub(super) async fn read(
         return Ok(Vec::new());
     };
     let log = Log::new(&connector.name, topics, &connector.delivery.producer);
-    let (sender, letters) = std::sync::mpsc::channel();
-    let tables = tables.to_vec();
-    let reading = log.read(move |found| {
+    let mut inserts = HashMap::new();
+    let mut pending = Vec::new();
+    let reading = log.read(async |found| {
         let table = found.letter.table();
         let letter = found.letter;
-        let insert = Insert::of(&letter, found.time_ms, &tables);
+        let insert = Insert::of(&letter, found.time_ms, tables);
         let id = letter.event_id.filter(|_| found.settled.is_none());
-        let pending = id.map(|id| LetteredEvent {
+        inserts.insert(found.id, insert);
+        pending.extend(id.map(|id| LetteredEvent {
             id,
             table,
             aggregate: letter.aggregate,
             state: RowState::DeadLettered,
             is_deleted: false,
             insert,
-        });
-        // The receiver is gone only if the comparison was cancelled.
-        let _ = sender.send(((found.id, insert), pending));
+        }));
+        Ok(())
     });
     reading.await.map_err(explain_missing_acl)?;
-    let (inserts, pending): (HashMap<_, _>, Vec<_>) = letters.try_iter().unzip();
     let audits = log
         .audits(Action::Discarded)
         .await
@@ -152,7 +151,7 @@ pub(super) async fn read(
             is_deleted: of_letter.is_none(),
         })
     });
-    Ok(discarded.chain(pending.into_iter().flatten()).collect())
+    Ok(discarded.chain(pending).collect())
 }
 
 /// The aggregates whose events must wait behind a pending dead-letter record.

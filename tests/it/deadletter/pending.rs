@@ -1,5 +1,6 @@
 //! The count of pending records, their loss, and actions on one record.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::queue::{dlq, listed, poison, start_with, tolerant, topic};
@@ -229,6 +230,32 @@ fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
     scene.kafka.delete_topic(&name);
     let mut walpost = walpost.again().allowing(&name);
     walpost.wait_complaint(&["was deleted, so any pending records are lost"]);
+    walpost.stop();
+}
+
+#[test]
+fn a_topic_that_was_truncated_and_has_grown_back_is_reported() {
+    let kafka = Kafka::start(&Options::default());
+    let mut scene = Scene::on("pending", Postgres::shared(), kafka);
+    let connector = tolerant(&scene).set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+    let mut walpost = start_with(&scene.worker(), &connector)
+        .allowing_codes(KAFKA_OUTAGE)
+        .allowing("are lost");
+    for (key, n) in ["a", "b", "c"].into_iter().zip(1..) {
+        poison(&mut scene, key, n);
+        wait_pending(&mut walpost, n as u32);
+    }
+    walpost.signal(Signal::STOP);
+    assert_eq!(scene.kafka.truncate_logs(&scene.topic("dlq"), &[1]), [1]);
+    let writer = Writer::to(&scene, "dlq");
+    for _ in 0..3 {
+        writer.raw(&[], |record| record);
+    }
+    writer.flush();
+    walpost.signal(Signal::CONT);
+    walpost.wait_complaint(&["2 pending dead-letter records are lost"]);
+    wait_pending(&mut walpost, 1);
+    assert_eq!(records(&mut walpost, 1)[0]["offset"], 0);
     walpost.stop();
 }
 

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
+use crate::kafka::Anchor;
 use crate::offset::horizon::verified::Renewals;
 use crate::offset::horizon::{
-    FollowedTopic, LogAnchor, LogHistory, MissingEvents, NewestRow, ReadPartition, RowChecksum,
-    TableBaseline, UnverifiedPeriod, VerifiedPosition, VerifiedRouting, XidRanges,
+    FollowedTopic, LogHistory, MissingEvents, NewestRow, ReadPartition, RowChecksum, TableBaseline,
+    UnverifiedPeriod, VerifiedPosition, VerifiedRouting, XidRanges,
 };
 
 /// A row's transaction id, the number of columns in its checksum, that checksum, and when a run read the row.
@@ -234,12 +235,15 @@ fn decode_row((xid, columns, hash, time_ms): StoredRow) -> NewestRow {
 fn encode_partition(partition: &ReadPartition) -> StoredPartition {
     let anchor = partition
         .anchor
-        .map(|anchor| (anchor.offset, anchor.checksum));
+        .map(|anchor| (anchor.offset, anchor.digest as u32));
     (partition.end, anchor)
 }
 
 fn decode_partition((end, anchor): StoredPartition) -> ReadPartition {
-    let anchor = anchor.map(|(offset, checksum)| LogAnchor { offset, checksum });
+    let anchor = anchor.map(|(offset, checksum)| Anchor {
+        offset,
+        digest: checksum.into(),
+    });
     ReadPartition { end, anchor }
 }
 

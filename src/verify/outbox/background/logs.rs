@@ -14,15 +14,20 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use rdkafka::Message as _;
+
 use super::absence::LogFacts;
-use super::log_reader::{Anchors, LogReader, LogToRead, checksum};
+use super::anchor::checksum;
 use super::recent::RecentRecords;
 use super::row_class::RunStart;
 use crate::common::error::Failure;
 use crate::common::xid::{FullXid, XidTime};
-use crate::kafka::{ScanStart, TopicSettings, short_topic_id};
+use crate::kafka::{
+    Anchors, PartitionCursor, ScanStart, TopicChange, TopicCursor, TopicSettings, short_topic_id,
+};
 use crate::offset::{FollowedTopic, LogHistory, ReadPartition, VerifiedPosition};
-use crate::verify::outbox::topics::Topics;
+use crate::verify::outbox::fingerprints::Fingerprint;
+use crate::verify::outbox::topics::{Topics, content_fingerprint, event_id};
 
 /// Reads the new records of the topics that outbox rows are routed to, and notices a topic that has lost
 /// records.
@@ -52,7 +57,7 @@ struct Log {
     settings: Option<TopicSettings>,
     /// Set if the topic has lost records: the checksum of the last record that was read from each partition
     /// before.
-    lost_anchors: Option<Vec<u32>>,
+    lost_anchors: Option<Vec<u64>>,
 }
 
 impl Log {
@@ -87,7 +92,7 @@ impl Log {
                 .iter()
                 .filter_map(|partition| partition.anchor);
             let lost = self.lost_anchors.get_or_insert_default();
-            lost.extend(anchors.map(|anchor| anchor.checksum));
+            lost.extend(anchors.map(|anchor| anchor.digest));
         }
         self.history.forget_ends();
         if id != self.id {
@@ -226,36 +231,67 @@ impl Follower {
         topics: &Topics,
         names: &[String],
         anchors: Anchors,
-        recent: RecentRecords,
+        mut recent: RecentRecords,
     ) -> Result<(RecentRecords, Vec<String>), Failure> {
-        let to_read = |name: &String| {
-            let log = self.logs.get(name).filter(|log| log.settings.is_some())?;
-            let to_read = LogToRead {
-                known: log.partitions.clone(),
-                skips_to_end: log.skips_to_end,
-                may_be_compacted: log.may_be_compacted_until_ms().is_some(),
-            };
-            Some((name.clone(), to_read))
-        };
-        let mut log_reader = LogReader {
-            logs: names.iter().filter_map(to_read).collect(),
-            id_header: topics.id_header.clone(),
-            compares_content: topics.compares_content,
-            anchors,
-            recent,
-        };
-        if log_reader.logs.is_empty() {
-            return Ok((log_reader.recent, Vec::new()));
+        let mut cursors = Vec::new();
+        for name in names {
+            if let Some(log) = self.logs.get(name).filter(|log| log.settings.is_some()) {
+                let known = log
+                    .partitions
+                    .iter()
+                    .map(|known| PartitionCursor::at(known.end, known.anchor));
+                let cursor = TopicCursor {
+                    partitions: (0..).zip(known).collect(),
+                    skips_to_end: log.skips_to_end,
+                    may_be_compacted: log.may_be_compacted_until_ms().is_some(),
+                    ..TopicCursor::default()
+                };
+                cursors.push((name.clone(), cursor));
+            }
         }
+        if cursors.is_empty() {
+            return Ok((recent, Vec::new()));
+        }
+        let id_header = topics.id_header.clone();
+        let compares_content = topics.compares_content;
         let reading = topics.blocking(move |reader, cancel| {
-            Ok((log_reader.read(reader, cancel)?, log_reader.recent))
+            reader.read_on(
+                &mut cursors
+                    .iter_mut()
+                    .map(|(name, cursor)| (name.as_str(), cursor))
+                    .collect(),
+                anchors,
+                cancel,
+                &|record| checksum(record, &id_header),
+                &mut |record| {
+                    let Some(id) = event_id(record, &id_header) else {
+                        return;
+                    };
+                    if compares_content && let Some(content) = content_fingerprint(record, &id) {
+                        recent.add(content);
+                    }
+                    recent.add(Fingerprint::of(
+                        record.topic(),
+                        &id,
+                        record.key(),
+                        record.payload(),
+                    ));
+                },
+            )?;
+            Ok((cursors, recent))
         });
-        let (results, recent) = reading.await?;
+        let (cursors, recent) = reading.await?;
         let mut truncated = Vec::new();
-        for (name, result) in results {
-            match (self.logs.get_mut(&name), result) {
-                (Some(log), Some(partitions)) => {
-                    (log.partitions, log.starts) = partitions.into_iter().unzip();
+        for (name, cursor) in cursors {
+            match self.logs.get_mut(&name) {
+                Some(log) if cursor.change < TopicChange::Truncated => {
+                    log.partitions.clear();
+                    log.starts.clear();
+                    for PartitionCursor { read, anchor, .. } in cursor.partitions.into_values() {
+                        let end = read.end;
+                        log.partitions.push(ReadPartition { end, anchor });
+                        log.starts.push(read.start);
+                    }
                     log.skips_to_end = false;
                 }
                 _ => truncated.push(name),

@@ -31,9 +31,9 @@
 //! `not_found_again` unless they are repaired within the topic's retention.
 
 mod absence;
+mod anchor;
 mod beginning;
 mod deletes;
-mod log_reader;
 mod logs;
 #[cfg(test)]
 mod model;
@@ -64,12 +64,12 @@ use crate::common::log::{LogCode, warn};
 use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::config::SourceConnector;
+use crate::kafka::Anchors;
 use crate::offset::{ComparedEvents, HorizonTracker, VerifiedPosition};
 use crate::postgres::Session;
 use crate::records::id_header;
 use crate::source::CatalogListing;
 pub(crate) use beginning::{begin_with_snapshot, begin_with_stream};
-use log_reader::Anchors;
 use logs::Follower;
 pub(crate) use reasons::{LOG_LOST, explain_unverified};
 use recent::RecentRecords;
