@@ -24,6 +24,7 @@ mod fleet;
 mod footprint;
 mod guards;
 mod harness;
+mod incidents;
 mod incidents_sink;
 mod incidents_source;
 mod latency;
@@ -75,15 +76,6 @@ fn main() {
         "drift",
         "tables",
         "incidents-source",
-        "source-letters",
-        "source-pending",
-        "source-settled",
-        "source-keys",
-        "source-repair",
-        "source-verify",
-        "source-preview",
-        "source-skip",
-        "source-locate",
         "catalog",
         "withheld",
         "comparisons",
@@ -145,7 +137,7 @@ fn main() {
     if options.part("tables") {
         tables::measure(&stage);
     }
-    incidents_source::measure(&stage, &options);
+    incidents::measure("incidents-source", &stage, &options);
     if options.part("catalog") {
         catalog::measure(&stage, &options);
     }
@@ -170,7 +162,7 @@ fn main() {
     if options.part("reconcile") {
         reconcile::measure(&stage, &options);
     }
-    incidents_sink::measure(&stage, &options);
+    incidents::measure("incidents-sink", &stage, &options);
     if options.part("shadow") {
         shadow::measure(&stage, &options);
     }

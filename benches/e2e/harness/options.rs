@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::incidents;
+
 /// What can be measured.
 const PARTS: &[&str] = &[
     "throughput",
@@ -24,15 +26,6 @@ const PARTS: &[&str] = &[
     "drift",
     "tables",
     "incidents-source",
-    "source-letters",
-    "source-pending",
-    "source-settled",
-    "source-keys",
-    "source-repair",
-    "source-verify",
-    "source-preview",
-    "source-skip",
-    "source-locate",
     "scale",
     "catalog",
     "withheld",
@@ -44,12 +37,6 @@ const PARTS: &[&str] = &[
     "reconcile",
     "sink",
     "incidents-sink",
-    "sink-poison",
-    "sink-repair",
-    "sink-letters",
-    "sink-replay",
-    "reconcile-differences",
-    "reconcile-repair",
     "guards",
     "fleet",
     "shadow",
@@ -132,11 +119,13 @@ impl Options {
             .split(',')
             .map(|part| part.trim().to_owned())
             .collect();
+        let mut known = PARTS.to_vec();
+        known.extend(incidents::rows().map(|(_, (name, _))| name));
         for part in &parts {
             assert!(
-                PARTS.contains(&part.as_str()),
+                known.contains(&part.as_str()),
                 "BENCH_PARTS: {part:?} is none of {}",
-                PARTS.join(", ")
+                known.join(", ")
             );
         }
         Self {
@@ -183,9 +172,12 @@ impl Options {
         !self.skipped.contains(&step)
     }
 
-    /// Whether nothing but these runs.
+    /// Whether nothing but these runs. A row counts as its part.
     pub(crate) fn only(&self, names: &[&str]) -> bool {
-        self.parts.iter().all(|part| names.contains(&part.as_str()))
+        self.parts.iter().all(|selected| {
+            let row = incidents::rows().find(|(_, (name, _))| name == selected);
+            names.contains(&row.map_or(selected.as_str(), |(part, _)| part))
+        })
     }
 
     /// Measures this build, and the baseline if there is one; `measure` is told whether to run the

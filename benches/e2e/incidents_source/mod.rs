@@ -7,99 +7,59 @@ mod outbox;
 mod preview;
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 use crate::harness::audit::Lookup;
 use crate::harness::backlog::Stage;
-use crate::harness::options::Options;
-use crate::harness::report;
+use crate::incidents::Row;
 use crate::support::usage;
 
-/// One row of the part.
-struct Incident {
-    name: &'static str,
-    usual_size: u64,
-    /// What the size counts.
-    unit: &'static str,
-    measure: fn(&Stage, u64),
-}
-
-const INCIDENTS: &[Incident] = &[
-    Incident {
-        name: "source-letters",
-        usual_size: 10_000,
-        unit: "settled dead letters",
-        measure: outbox::list_letters,
-    },
-    Incident {
-        name: "source-pending",
-        usual_size: 10_000,
-        unit: "pending dead letters",
-        measure: letter_page::look_and_replay,
-    },
-    Incident {
-        name: "source-settled",
-        usual_size: 10_000,
-        unit: "settled dead letters",
-        measure: letter_page::look_after_discard,
-    },
-    Incident {
-        name: "source-keys",
-        usual_size: 5_000,
-        unit: "keys",
-        measure: change_events::repair_keys,
-    },
-    Incident {
-        name: "source-repair",
-        usual_size: 100_000,
-        unit: "events",
-        measure: lost_events::repair,
-    },
-    Incident {
-        name: "source-verify",
-        usual_size: 100,
-        unit: "tables",
-        measure: change_events::verify_tables,
-    },
-    Incident {
-        name: "source-preview",
-        usual_size: 300,
-        unit: "tables",
-        measure: preview::count_statements,
-    },
-    Incident {
-        name: "source-skip",
-        usual_size: 30_000,
-        unit: "events",
-        measure: outbox::skip_events,
-    },
-    Incident {
-        name: "source-locate",
-        usual_size: 50_000,
-        unit: "events",
-        measure: outbox::locate_and_resend,
-    },
+pub(crate) const ROWS: &[Row] = &[
+    ("source-letters", |stage| {
+        at_both_sizes(stage, 10_000, "settled dead letters", outbox::list_letters);
+    }),
+    ("source-pending", |stage| {
+        at_both_sizes(
+            stage,
+            10_000,
+            "pending dead letters",
+            letter_page::look_and_replay,
+        );
+    }),
+    ("source-settled", |stage| {
+        at_both_sizes(
+            stage,
+            10_000,
+            "settled dead letters",
+            letter_page::look_after_discard,
+        );
+    }),
+    ("source-keys", |stage| {
+        at_both_sizes(stage, 5_000, "keys", change_events::repair_keys);
+    }),
+    ("source-repair", |stage| {
+        at_both_sizes(stage, 100_000, "events", lost_events::repair);
+    }),
+    ("source-verify", |stage| {
+        at_both_sizes(stage, 100, "tables", change_events::verify_tables);
+    }),
+    ("source-preview", |stage| {
+        at_both_sizes(stage, 300, "tables", preview::count_statements);
+    }),
+    ("source-skip", |stage| {
+        at_both_sizes(stage, 30_000, "events", outbox::skip_events);
+    }),
+    ("source-locate", |stage| {
+        at_both_sizes(stage, 50_000, "events", outbox::locate_and_resend);
+    }),
 ];
 
-/// Runs the rows that `BENCH_PARTS` selects.
-pub(crate) fn measure(stage: &Stage, options: &Options) {
-    let mut failed = Vec::new();
-    for incident in INCIDENTS {
-        if !options.part("incidents-source") && !options.part(incident.name) {
-            continue;
-        }
-        for size in [incident.usual_size, 10 * incident.usual_size] {
-            let row = format!("{}: {size} {}", incident.name, incident.unit);
-            report::headline(&row);
-            // Each row has its own database and topics, so a failure does not spoil the next.
-            if catch_unwind(AssertUnwindSafe(|| (incident.measure)(stage, size))).is_err() {
-                println!("failed");
-                failed.push(row);
-            }
-        }
+/// `unit` is what the size counts.
+fn at_both_sizes(stage: &Stage, usual_size: u64, unit: &str, measure: fn(&Stage, u64)) {
+    for size in [usual_size, 10 * usual_size] {
+        println!("With {size} {unit}:");
+        measure(stage, size);
     }
-    assert!(failed.is_empty(), "these rows failed: {failed:?}");
 }
 
 /// The time of some work, and what the stage's broker has written meanwhile to sockets and files.
