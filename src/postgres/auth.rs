@@ -4,12 +4,14 @@
 //! tokio-postgres has no hook for `require_auth`, so the server's messages are checked on their way
 //! to it.
 
+use std::future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use postgres_protocol::authentication::sasl::SCRAM_SHA_256_PLUS;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 
 use super::socket::{Opened, Stream};
 use super::tls::offer_mode;
@@ -131,23 +133,27 @@ impl AuthCheck {
     }
 }
 
-/// Applies an [`AuthCheck`] to what tokio-postgres reads, since that has no hook for it.
-pub(super) struct Checked<S> {
+/// The stream that tokio-postgres gets. It applies an [`AuthCheck`] to what the driver reads, since that has no hook
+/// for it, and it has the channel binding.
+pub(super) struct DriverStream<S> {
     stream: S,
     /// `None` if there is nothing left to check.
     check: Option<AuthCheck>,
     /// The start of an incomplete message.
     pending: Vec<u8>,
+    /// Set by [`ReadyTls`].
+    end_point: Option<Vec<u8>>,
 }
 
-impl<S> Checked<S> {
-    pub(super) fn new(stream: S, check: AuthCheck) -> Self {
+impl<S> DriverStream<S> {
+    pub(super) fn new(stream: S, check: Option<AuthCheck>) -> Self {
         Self {
             stream,
-            check: Some(check).filter(|check| {
+            check: check.filter(|check| {
                 check.rejects_cleartext || check.required != Requirements::default()
             }),
             pending: Vec::new(),
+            end_point: None,
         }
     }
 
@@ -172,7 +178,32 @@ impl<S> Checked<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Checked<S> {
+/// Hands the driver a stream that is already encrypted.
+pub(super) struct ReadyTls {
+    pub(super) end_point: Option<Vec<u8>>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsConnect<DriverStream<S>> for ReadyTls {
+    type Stream = DriverStream<S>;
+    type Error = io::Error;
+    type Future = future::Ready<io::Result<Self::Stream>>;
+
+    fn connect(self, mut stream: DriverStream<S>) -> Self::Future {
+        stream.end_point = self.end_point;
+        future::ready(Ok(stream))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for DriverStream<S> {
+    fn channel_binding(&self) -> ChannelBinding {
+        match &self.end_point {
+            Some(end_point) => ChannelBinding::tls_server_end_point(end_point.clone()),
+            None => ChannelBinding::none(),
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for DriverStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -189,7 +220,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Checked<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Checked<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for DriverStream<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -213,7 +244,7 @@ mod tests {
 
     use super::*;
 
-    fn binding_required() -> Checked<()> {
+    fn binding_required() -> DriverStream<()> {
         let url = "postgresql://db/l?channel_binding=require";
         let db = crate::config::database_at(url, "u").unwrap();
         let check = AuthCheck {
@@ -222,7 +253,7 @@ mod tests {
             rejects_cleartext: false,
             stage: Stage::Start,
         };
-        Checked::new((), check)
+        DriverStream::new((), Some(check))
     }
 
     /// The replication connection answers every request that passes the check, in whatever order.

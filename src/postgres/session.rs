@@ -1,21 +1,16 @@
 //! An ordinary SQL session. By itself it uses the simple query protocol only, so that a pooler does as little
 //! harm as it can; what is executed over and over is [`prepared`](super::prepared).
 
-use std::future::{Ready, ready};
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::config::{SslMode, SslNegotiation};
-use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::auth::{AuthCheck, Checked, Violation};
+use super::auth::{AuthCheck, DriverStream, ReadyTls, Violation};
 use super::closing::ClosingStream;
 use super::query_result::{Field, QueryResult};
 use super::socket::{Attempts, Opened, Role, Stream};
@@ -274,7 +269,7 @@ async fn log_in(
     let end_point = opened.end_point;
     let stream = ClosingStream::new(opened.stream);
     let is_logged_in = Arc::clone(&stream.is_logged_in);
-    let stream = Checked::new(stream, check);
+    let stream = DriverStream::new(stream, Some(check));
     let (client, connection) = config
         .connect_raw(stream, ReadyTls { end_point })
         .await
@@ -335,65 +330,4 @@ fn failure_while(attempt: &str, error: &tokio_postgres::Error, doing: Doing) -> 
 
 fn cause(error: &tokio_postgres::Error) -> Option<&(dyn std::error::Error + 'static)> {
     std::error::Error::source(error)
-}
-
-/// Hands the driver a stream that is already encrypted.
-pub(super) struct ReadyTls {
-    pub(super) end_point: Option<Vec<u8>>,
-}
-
-/// The stream with its channel binding.
-pub(super) struct Bound<S> {
-    stream: S,
-    end_point: Option<Vec<u8>>,
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> TlsConnect<S> for ReadyTls {
-    type Stream = Bound<S>;
-    type Error = io::Error;
-    type Future = Ready<io::Result<Bound<S>>>;
-
-    fn connect(self, stream: S) -> Self::Future {
-        ready(Ok(Bound {
-            stream,
-            end_point: self.end_point,
-        }))
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Bound<S> {
-    fn channel_binding(&self) -> ChannelBinding {
-        match &self.end_point {
-            Some(end_point) => ChannelBinding::tls_server_end_point(end_point.clone()),
-            None => ChannelBinding::none(),
-        }
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Bound<S> {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_read(context, buffer)
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Bound<S> {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
-    }
 }

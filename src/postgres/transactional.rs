@@ -12,8 +12,9 @@ use serde::de::DeserializeOwned;
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 
+use super::auth::{DriverStream, ReadyTls};
 use super::prepared::{Text, types};
-use super::session::{ReadyTls, within};
+use super::session::within;
 use super::sqlstate::{Doing, sqlstate};
 use super::{Prepared, QueryResult, Session, session_settings};
 use crate::common::error::Failure;
@@ -202,9 +203,10 @@ impl Transactional {
 /// driver exposes it only inside a CancelRequest, which is written to memory here.
 async fn announced_process(session: &Session) -> Option<i32> {
     let mut request = Cursor::new(Vec::new());
+    let stream = DriverStream::new(&mut request, None);
     let token = session.client.cancel_token();
     token
-        .cancel_query_raw(&mut request, ReadyTls { end_point: None })
+        .cancel_query_raw(stream, ReadyTls { end_point: None })
         .await
         .ok()?;
     Some(i32::from_be_bytes(
