@@ -6,7 +6,7 @@ use crate::cli::commands::{RecoverRequest, Target, VerifyRequest};
 use crate::config::LoadRequest;
 use clap::Args;
 
-use super::{LetterFormat, ListenerOptions, OneFile, moment};
+use super::{ListenerOptions, OneFile, OutputFormat, moment};
 
 pub(super) const RECOVER_CODES: &str = "\
 Exit codes:
@@ -62,7 +62,7 @@ pub(crate) struct Recover {
     force: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
-    pub(crate) format: LetterFormat,
+    pub(crate) format: OutputFormat,
 }
 
 impl Recover {
@@ -95,7 +95,7 @@ pub(crate) struct Verify {
     force: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
-    pub(crate) format: LetterFormat,
+    pub(crate) format: OutputFormat,
     #[command(flatten)]
     pub(crate) changes: VerifyChanges,
 }
@@ -161,7 +161,7 @@ pub(crate) struct Locate {
     pub(crate) show_values: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
-    pub(crate) format: LetterFormat,
+    pub(crate) format: OutputFormat,
     #[command(flatten)]
     pub(crate) listener: ListenerOptions,
     /// The source's file, and the files of any sinks.
@@ -195,7 +195,7 @@ pub(crate) struct Resend {
     further_ids: Vec<String>,
     /// Output format.
     #[arg(long, default_value = "text")]
-    pub(crate) format: LetterFormat,
+    pub(crate) format: OutputFormat,
 }
 
 impl Resend {

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::delivery::Verify;
 use super::report::{self, Report};
-use super::{Cli, Command, Dlq, LetterFormat, Offsets, ReferenceFormat, help, manual};
+use super::{Cli, Command, Dlq, Offsets, OutputFormat, ReferenceFormat, help, manual};
 use crate::admin;
 use crate::cli::commands;
 use crate::common::diagnostic::{ConnectorFiles, Diagnostic};
@@ -41,7 +41,7 @@ pub fn main() -> ! {
         .and_then(|matches| Cli::from_arg_matches(&matches))
         .unwrap_or_else(|error| exit_with_usage(&error));
     let logging = start_logging(&cli);
-    let reports_json = report_format(&cli.command) == Some(LetterFormat::Json);
+    let reports_json = report_format(&cli.command) == Some(OutputFormat::Json);
     let is_run = matches!(cli.command, Command::Run { .. });
     let ended = logging.and_then(|()| dispatch(cli));
     let code = ended.unwrap_or_else(|failure| {
@@ -95,7 +95,7 @@ fn start_logging(cli: &Cli) -> Result<(), Failure> {
 }
 
 /// The format of a command whose result is a [`Report`].
-fn report_format(command: &Command) -> Option<LetterFormat> {
+fn report_format(command: &Command) -> Option<OutputFormat> {
     match command {
         Command::Validate(options) | Command::Check(options) => Some(options.format),
         Command::Snapshot(options) => Some(options.format),
@@ -173,7 +173,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             format,
         } => {
             let process = commands::process::for_status(&connectors, &listener)?;
-            let (text, code) = block_on(commands::status::status(&process, format.into(), wait))?;
+            let (text, code) = block_on(commands::status::status(&process, format, wait))?;
             answer(&text).map(|()| code)
         }
         Command::Restart {
@@ -224,7 +224,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }),
         Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
             let request = options.request();
-            let format = options.format.into();
+            let format = options.format;
             answer(&block_on(commands::delivery::recover(
                 &loaded.config,
                 request,
@@ -237,7 +237,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }),
         Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
             let target = options.target();
-            let format = options.format.into();
+            let format = options.format;
             answer(&block_on(commands::locate::locate(
                 &loaded.config,
                 &options.files,
@@ -249,7 +249,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }),
         Command::Resend(options) => with(load(&options.file.request())?, |loaded| {
             let ids = options.ids();
-            let format = options.format.into();
+            let format = options.format;
             let (text, code) = block_on(commands::resend::resend(&loaded.config, &ids, format))?;
             answer(&text).map(|()| code)
         }),
@@ -262,7 +262,6 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         } => with(load(&super::request(worker, files))?, |loaded| {
             let config = &loaded.config;
             let request = which.into();
-            let format = format.into();
             block_on(commands::reconcile::reconcile(
                 config, &request, format, answer,
             ))
@@ -290,7 +289,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
 
 /// Returns the output and the exit code.
 async fn verify(config: &Config, options: &Verify) -> Result<(String, u8), Failure> {
-    let format = options.format.into();
+    let format = options.format;
     let changes = &options.changes;
     let is_outbox = config.single_source("verify")?.change_events.is_none();
     if is_outbox && changes.needs_change_events() {
@@ -329,11 +328,7 @@ fn dead_letters(action: Dlq) -> Result<u8, Failure> {
             let config = &loaded.config;
             let which = which.into();
             block_on(commands::dlq::list_letters(
-                config,
-                &which,
-                all,
-                format.into(),
-                answer,
+                config, &which, all, format, answer,
             ))
         }),
         Dlq::Show { file, which } => with(load(&file.request())?, |loaded| {
@@ -487,7 +482,7 @@ fn with<T: Into<Ended>>(
 /// Prints the report on a valid configuration, or else its problems.
 fn report_on(
     loaded: Result<Loaded, Vec<Problem>>,
-    format: LetterFormat,
+    format: OutputFormat,
     make_report: impl FnOnce(&Loaded) -> Result<Report, Failure>,
 ) -> Result<u8, Failure> {
     match loaded {
@@ -496,7 +491,7 @@ fn report_on(
             print_report(make_report(&loaded)?, format)
         }
         Err(problems) => {
-            if format == LetterFormat::Json {
+            if format == OutputFormat::Json {
                 answer(&report::json_of_problems(&problems))?;
             }
             Ok(reject(&problems))
@@ -512,7 +507,7 @@ fn name_connector_in_steps(config: &Config) {
     }
 }
 
-fn print_report(report: Report, format: LetterFormat) -> Result<u8, Failure> {
+fn print_report(report: Report, format: OutputFormat) -> Result<u8, Failure> {
     let code = report.code;
     answer(&report.render(format)).map(|()| code)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::dry_run::{PreviewRequest, ShadowRequest};
 use clap::{Args, value_parser};
 
-use super::{LetterFormat, OneFile};
+use super::{OneFile, OutputFormat};
 
 pub(super) const SHADOW_CODES: &str = "\
 Exit codes:
@@ -27,7 +27,7 @@ pub(crate) struct Preview {
     follow: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
-    format: LetterFormat,
+    format: OutputFormat,
 }
 
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ pub(crate) struct Shadow {
     show_values: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
-    format: LetterFormat,
+    format: OutputFormat,
 }
 
 impl Preview {
@@ -56,7 +56,7 @@ impl Preview {
         PreviewRequest {
             rows: self.rows,
             follow: self.follow,
-            json: self.format == LetterFormat::Json,
+            json: self.format == OutputFormat::Json,
         }
     }
 }
@@ -68,7 +68,7 @@ impl Shadow {
             events: self.events,
             grace: self.grace,
             show_values: self.show_values,
-            json: self.format == LetterFormat::Json,
+            json: self.format == OutputFormat::Json,
         }
     }
 }

@@ -22,7 +22,7 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 
 use crate::cli::commands::init::{self, InitRequest};
-use crate::cli::commands::{LetterFilter, ListFormat, OffsetArgument};
+use crate::cli::commands::{LetterFilter, OffsetArgument};
 use crate::common::decoding::variable_text;
 use crate::common::text::UNIX_EPOCH_UTC;
 use crate::config::LoadRequest;
@@ -212,7 +212,7 @@ pub(crate) enum Command {
         wait: Option<Duration>,
         /// Output format.
         #[arg(long, default_value = "text")]
-        format: LetterFormat,
+        format: OutputFormat,
     },
     /// Restart a connector of a running walpost.
     ///
@@ -296,7 +296,7 @@ pub(crate) enum Command {
         which: ReconcileOptions,
         /// Output format.
         #[arg(long, default_value = "text")]
-        format: LetterFormat,
+        format: OutputFormat,
         /// Worker file, as for `run`.
         #[arg(short, long, value_name = "WORKER.properties")]
         worker: Option<PathBuf>,
@@ -364,7 +364,7 @@ pub(crate) struct FilesAndFormat {
     pub(crate) files: Files,
     /// Output format.
     #[arg(long, default_value = "text")]
-    pub(crate) format: LetterFormat,
+    pub(crate) format: OutputFormat,
 }
 
 /// How to find a running walpost.
@@ -400,7 +400,7 @@ pub(crate) enum Offsets {
         file: OneFile,
         /// Output format.
         #[arg(long, default_value = "text")]
-        format: LetterFormat,
+        format: OutputFormat,
     },
     /// Set the offset from which the next run resumes. Stop the connector first.
     ///
@@ -461,7 +461,7 @@ pub(crate) enum Dlq {
         all: bool,
         /// Output format.
         #[arg(long, default_value = "text")]
-        format: LetterFormat,
+        format: OutputFormat,
     },
     /// Show dead-letter records in full, including payloads.
     #[command(after_help = help::DLQ_CODES)]
@@ -601,22 +601,13 @@ impl From<ReconcileOptions> for ReconcileRequest {
     }
 }
 
-/// Form of `dlq list` and `reconcile`.
+/// Form of a command's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LetterFormat {
+pub(crate) enum OutputFormat {
     /// Plain text.
     Text,
     /// One JSON object per line.
     Json,
-}
-
-impl From<LetterFormat> for ListFormat {
-    fn from(format: LetterFormat) -> Self {
-        match format {
-            LetterFormat::Text => ListFormat::Text,
-            LetterFormat::Json => ListFormat::Json,
-        }
-    }
 }
 
 /// Form of the property reference.

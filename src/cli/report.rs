@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::LetterFormat;
+use super::OutputFormat;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::redact::redact;
@@ -17,10 +17,10 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(super) fn render(self, format: LetterFormat) -> String {
+    pub(super) fn render(self, format: OutputFormat) -> String {
         match format {
-            LetterFormat::Text => self.text,
-            LetterFormat::Json => document(self.code == 0, Vec::new(), self.json),
+            OutputFormat::Text => self.text,
+            OutputFormat::Json => document(self.code == 0, Vec::new(), self.json),
         }
     }
 }

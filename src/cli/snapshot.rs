@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{LetterFormat, ListenerOptions};
+use super::{ListenerOptions, OutputFormat};
 use crate::config::syntax::key_list::DEFAULT_MAX_DELETES;
 
 pub(super) const CODES: &str = "\
@@ -41,5 +41,5 @@ pub(crate) struct Snapshot {
     pub(super) listener: ListenerOptions,
     /// Output format.
     #[arg(long, default_value = "text")]
-    pub(super) format: LetterFormat,
+    pub(super) format: OutputFormat,
 }

@@ -2,12 +2,12 @@
 
 use serde_json::{Map, Value, json};
 
-use super::ListFormat;
 use super::printout::{Printout, command};
 use super::warning::Warning;
 use crate::admin;
 use crate::admin::verify::Verified;
 use crate::admin::verify::findings::{Conclusion, Findings};
+use crate::cli::OutputFormat;
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::text::{and_more, counted, rfc3339};
@@ -53,7 +53,7 @@ pub(crate) struct VerifyRequest {
 pub(crate) async fn recover(
     config: &Config,
     request: RecoverRequest,
-    format: ListFormat,
+    format: OutputFormat,
 ) -> Result<String, Failure> {
     let options = RecoverOptions {
         since_ms: request.since_ms,
@@ -110,7 +110,7 @@ pub(crate) async fn recover(
     if let Some(slot) = &recovered.previous_slot {
         advice.diagnostic(crate::start::slot_owner::left_behind(slot));
     }
-    if format == ListFormat::Json {
+    if format == OutputFormat::Json {
         let more = json!({
             "cause": cause, "dry_run": request.dry_run, "removed_rows": report.removed_rows,
             "since": since, "slot": slot, "tables": tables_json(&recovered.tables),
@@ -162,7 +162,7 @@ pub(crate) async fn verify(
     config: &Config,
     request: VerifyRequest,
     url: Option<&str>,
-    format: ListFormat,
+    format: OutputFormat,
 ) -> Result<(String, u8), Failure> {
     let verified =
         admin::verify::verify(config, request.since_ms, request.repair, request.force).await?;
@@ -199,7 +199,7 @@ pub(crate) async fn verify(
         advice.step(step);
     }
     advise_on_warning(config, &warning, &verified, &mut advice);
-    if format == ListFormat::Json {
+    if format == OutputFormat::Json {
         let listed = |ids: &[String]| json!(ids[..ids.len().min(LISTED_IDS)]);
         let mut more = json!({
             "repaired": repaired, "verdict": conclusion.label(), "since": since, "slot": state,

@@ -1,20 +1,12 @@
 //! `walpost dlq`: the output of list, show, replay and discard.
 
 use crate::admin::dlq::{Entry, LetterFilter, Queue, none};
+use crate::cli::OutputFormat;
 use crate::common::diagnostic::Layout;
 use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::text::line;
 use crate::config::Config;
-
-/// How `dlq list` writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ListFormat {
-    /// One line a letter, for people.
-    Text,
-    /// One JSON object a line.
-    Json,
-}
 
 /// Lists pending records without their payloads; with `all`, also replayed and discarded ones.
 ///
@@ -24,12 +16,12 @@ pub(crate) async fn list_letters(
     config: &Config,
     filter: &LetterFilter,
     all: bool,
-    format: ListFormat,
+    format: OutputFormat,
     mut print: impl FnMut(&str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let visit = |entry: Entry<'_>| match format {
-        ListFormat::Text => print(&describe(entry)),
-        ListFormat::Json => print(&format!("{}\n", entry.summary())),
+        OutputFormat::Text => print(&describe(entry)),
+        OutputFormat::Json => print(&format!("{}\n", entry.summary())),
     };
     log_foreign(Queue::of(config)?.read(&filter.into(), all, visit).await?);
     Ok(())

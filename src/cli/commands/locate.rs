@@ -7,12 +7,12 @@ use rdkafka::Message as _;
 use rdkafka::message::{Headers as _, OwnedMessage};
 use serde_json::{Map, Value, json};
 
-use super::{ListFormat, process, status};
+use super::{process, status};
 use crate::admin::locate::Located;
 use crate::admin::locate::advice::{Conditions, advice, undelivered_caveat};
 use crate::admin::verify::SlotUse;
 use crate::avro::Side;
-use crate::cli::ListenerOptions;
+use crate::cli::{ListenerOptions, OutputFormat};
 use crate::common::diagnostic::{Diagnostic, Layout};
 use crate::common::error::Failure;
 use crate::common::text::{line, rfc3339};
@@ -30,13 +30,13 @@ pub(crate) async fn locate(
     files: &[PathBuf],
     listener: &ListenerOptions,
     target: &Target,
-    format: ListFormat,
+    format: OutputFormat,
     show_values: bool,
 ) -> Result<String, Failure> {
     let query = target.clone().into();
     let events = crate::admin::locate::locate(config, &query, SlotUse::IfIdle).await?;
     let conditions = ask_processes(config, files, listener).await;
-    if events.is_empty() && format != ListFormat::Json {
+    if events.is_empty() && format != OutputFormat::Json {
         let mut text = "no row, record or dead-letter record has this key\n".to_owned();
         if let Some(caveat) = undelivered_caveat(config, &conditions) {
             text += &Layout::stdout().diagnostic("", &caveat);
@@ -55,11 +55,15 @@ pub(crate) async fn locate(
             records.push(ShownRecord { record, content });
         }
         entries.push(match format {
-            ListFormat::Json => json_line(config, located, &conditions, &records),
+            OutputFormat::Json => json_line(config, located, &conditions, &records),
             _ => text(config, located, &conditions, &records),
         });
     }
-    let separator = if format == ListFormat::Json { "" } else { "\n" };
+    let separator = if format == OutputFormat::Json {
+        ""
+    } else {
+        "\n"
+    };
     Ok(entries.join(separator))
 }
 

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
-use super::ListFormat;
+use crate::cli::OutputFormat;
 use crate::common::error::Failure;
 use crate::common::log::error;
 use crate::config::{Config, Connector};
@@ -21,7 +21,7 @@ const DIFFERENT: u8 = 3;
 pub(crate) async fn reconcile(
     config: &Config,
     request: &ReconcileRequest,
-    format: ListFormat,
+    format: OutputFormat,
     tell: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     if config.connectors.is_empty() {
@@ -59,9 +59,9 @@ pub(crate) async fn reconcile(
     failed.map_or(Ok(code), Err)
 }
 
-fn line<T: Display + Serialize>(format: ListFormat, what: &T) -> String {
+fn line<T: Display + Serialize>(format: OutputFormat, what: &T) -> String {
     match format {
-        ListFormat::Text => format!("{what}\n"),
-        ListFormat::Json => format!("{}\n", json(what)),
+        OutputFormat::Text => format!("{what}\n"),
+        OutputFormat::Json => format!("{}\n", json(what)),
     }
 }

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::ListFormat;
 use super::delivery::id_lines;
 use crate::admin::resend::Resent;
+use crate::cli::OutputFormat;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
 use crate::config::Config;
@@ -13,10 +13,10 @@ use crate::config::Config;
 pub(crate) async fn resend(
     config: &Config,
     ids: &[String],
-    format: ListFormat,
+    format: OutputFormat,
 ) -> Result<(String, u8), Failure> {
     let resent = crate::admin::resend::resend(config, ids).await?;
-    let output = if format == ListFormat::Json {
+    let output = if format == OutputFormat::Json {
         let object = json!({
             "resent": resent.published,
             "out_of_order_ids": resent.overtaken,

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::ListFormat;
 use super::process::Process;
+use crate::cli::OutputFormat;
 use crate::common::diagnostic::{ConnectorFiles, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::url::{split_credentials, split_scheme};
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Returns the output and the exit code. With a time limit to `wait`, the code says whether the connectors are ready.
 pub(crate) async fn status(
     process: &Process,
-    format: ListFormat,
+    format: OutputFormat,
     wait: Option<Duration>,
 ) -> Result<(String, u8), Failure> {
     let answers = match wait {
@@ -44,11 +44,11 @@ pub(crate) async fn status(
     });
     let rendered: String = answers.verdicts.iter().map(render).collect();
     let text = match format {
-        ListFormat::Text if wait.is_some() && !is_good => {
+        OutputFormat::Text if wait.is_some() && !is_good => {
             format!("Not ready for events.\n{rendered}")
         }
-        ListFormat::Text => rendered,
-        ListFormat::Json => answers.json_lines,
+        OutputFormat::Text => rendered,
+        OutputFormat::Json => answers.json_lines,
     };
     Ok((text, if is_good { 0 } else { NOT_WELL }))
 }

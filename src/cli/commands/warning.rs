@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use super::connector_api::{ConnectorApi, with_hint};
-use super::{ListFormat, worker_url};
+use super::worker_url;
+use crate::cli::OutputFormat;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::error::Failure;
 use crate::common::text::line;
@@ -46,7 +47,7 @@ impl Warning {
 pub(crate) async fn dismiss(
     config: &Config,
     options: &VerifyChanges,
-    format: ListFormat,
+    format: OutputFormat,
 ) -> Result<String, Failure> {
     let body = Clearance {
         id: None,
@@ -54,8 +55,8 @@ pub(crate) async fn dismiss(
     };
     let answer = request(config, options.url.as_deref(), &body).await?;
     Ok(match format {
-        ListFormat::Text => line(&answer.message),
-        ListFormat::Json => format!("{}\n", json!(answer)),
+        OutputFormat::Text => line(&answer.message),
+        OutputFormat::Json => format!("{}\n", json!(answer)),
     })
 }
 

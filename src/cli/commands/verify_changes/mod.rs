@@ -8,10 +8,10 @@ mod repair;
 
 use hyper::StatusCode;
 
-use super::ListFormat;
 use super::connector_api::{ConnectorApi, TableSelection};
 use super::printout::Printout;
 use super::warning::{Warning, running_connector, with_url_hint};
+use crate::cli::OutputFormat;
 use crate::cli::delivery::VerifyChanges;
 use crate::common::diagnostic::Layout;
 use crate::common::error::{Class, Failure};
@@ -29,7 +29,7 @@ pub(crate) async fn verify(
     config: &Config,
     options: &VerifyChanges,
     repairs: bool,
-    format: ListFormat,
+    format: OutputFormat,
 ) -> Result<(String, u8), Failure> {
     let connector = config.single_source("verify")?;
     let url = options.url.as_deref();
@@ -73,7 +73,7 @@ pub(crate) async fn verify(
         };
         let mut remedy = Printout::default();
         advice.marks(&mut remedy);
-        if remedy.text.is_empty() || matches!(format, ListFormat::Json) {
+        if remedy.text.is_empty() || matches!(format, OutputFormat::Json) {
             return Err(failure.steps(remedy.steps));
         }
         let label = format!("error[{}]: ", failure.code().name());
@@ -118,8 +118,8 @@ pub(crate) async fn verify(
     }
     .all();
     let text = match format {
-        ListFormat::Text => outcome.text(&advice),
-        ListFormat::Json => format!("{}\n", outcome.json(connector, &advice)),
+        OutputFormat::Text => outcome.text(&advice),
+        OutputFormat::Json => format!("{}\n", outcome.json(connector, &advice)),
     };
     Ok((text, outcome.exit_code()))
 }

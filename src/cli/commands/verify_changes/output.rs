@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::advice::{null_remedy, shared_topic_risk};
 use super::marks::Marks;
 use super::repair::Repaired;
-use crate::cli::commands::ListFormat;
+use crate::cli::OutputFormat;
 use crate::cli::commands::delivery::line;
 use crate::cli::commands::printout::Printout;
 use crate::cli::commands::warning::Warning;
@@ -47,13 +47,13 @@ pub(super) struct Outcome {
     pub(super) marks: Marks,
 }
 
-pub(super) fn gap(failure: &Failure, format: ListFormat) -> String {
+pub(super) fn gap(failure: &Failure, format: OutputFormat) -> String {
     match format {
-        ListFormat::Text => {
+        OutputFormat::Text => {
             Layout::stdout().diagnostic(&format!("{:<15}", "gap"), &failure.diagnostic())
                 + "verdict: the slot has a gap\n"
         }
-        ListFormat::Json => format!(
+        OutputFormat::Json => format!(
             "{}\n",
             json!({ "verdict": "gap", "gap": failure.to_string(), "steps": failure.diagnostic().steps })
         ),
