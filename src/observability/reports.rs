@@ -183,7 +183,8 @@ pub(crate) struct Lag {
 }
 
 /// The state of a source's producer queue, whose records Kafka has not yet acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Queue {
     /// The number of records that were handed to the producer, and that Kafka has not acknowledged.
     pub(crate) records: usize,
@@ -193,6 +194,7 @@ pub(crate) struct Queue {
     pub(crate) fill_ratio: f64,
     /// Whether a record is waiting for Kafka, either for its acknowledgement or for the lookup of
     /// its topic.
+    #[serde(skip)]
     pub(crate) waits_for_kafka: bool,
 }
 
@@ -243,17 +245,20 @@ pub(crate) struct Backlog {
 }
 
 /// The progress of a source's initial snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct SnapshotView {
     /// The number of rows that the snapshot has read so far, from all tables.
     pub(crate) rows: u64,
     /// The number of rows that the snapshot will read, according to the statistics of Postgres.
     pub(crate) estimated_rows: Option<u64>,
     /// The number of tables that the snapshot has finished.
+    #[serde(default)]
     pub(crate) tables_done: usize,
     /// The total number of tables in the snapshot.
+    #[serde(default)]
     pub(crate) tables: usize,
     /// The average read rate since the snapshot began.
+    #[serde(skip_deserializing)]
     pub(crate) rows_per_second: f64,
 }
 

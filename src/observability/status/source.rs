@@ -13,7 +13,7 @@ use super::source_board::{SourceBoard, Stage};
 use crate::common::lsn::Lsn;
 use crate::observability::clock::Now;
 use crate::observability::metrics::series::Series;
-use crate::observability::reports::{Lag, SnapshotView, State};
+use crate::observability::reports::{Lag, Queue, SnapshotView, State};
 
 /// Every value that Postgres gives `wal_status`.
 const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
@@ -84,8 +84,8 @@ pub(crate) struct SourceStatus {
     positions: BTreeMap<&'static str, Option<Position>>,
     pub(crate) lag: BTreeMap<String, Lag>,
     pub(crate) slot: Option<SlotStatus>,
-    pub(crate) queue: QueueStatus,
-    pub(crate) snapshot: Option<SnapshotStatus>,
+    pub(crate) queue: Queue,
+    pub(crate) snapshot: Option<SnapshotView>,
     #[serde(flatten)]
     pub(crate) figures: SourceFigures,
     pub(crate) recoveries: Option<Recoveries>,
@@ -121,26 +121,6 @@ pub(crate) struct SlotStatus {
     invalidation_reason: Option<String>,
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct QueueStatus {
-    records: usize,
-    bytes: usize,
-    pub(crate) fill_ratio: f64,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct SnapshotStatus {
-    pub(crate) rows: u64,
-    pub(crate) estimated_rows: Option<u64>,
-    #[serde(default)]
-    pub(crate) tables_done: usize,
-    #[serde(default)]
-    pub(crate) tables: usize,
-    #[serde(skip_deserializing)]
-    rows_per_second: f64,
-}
-
 impl SourceStatus {
     pub(in crate::observability) fn new(
         slot: &str,
@@ -155,8 +135,8 @@ impl SourceStatus {
             positions: positions(source, now),
             lag: BTreeMap::from(lag),
             slot: Some(SlotStatus::new(slot, source, now)),
-            queue: QueueStatus::new(source),
-            snapshot: source.snapshot_now().map(SnapshotStatus::from),
+            queue: source.queue_now(),
+            snapshot: source.snapshot_now(),
             figures: figures.clone(),
             recoveries: Some(comparisons.recoveries.clone()),
             verification: comparisons.verification(state, now),
@@ -208,29 +188,6 @@ impl SlotStatus {
                 .map(|since| now.since(since).as_secs()),
             inactive_seconds: sample.and_then(|sample| sample.inactive_seconds),
             invalidation_reason: sample.and_then(|sample| sample.invalidation_reason.clone()),
-        }
-    }
-}
-
-impl QueueStatus {
-    fn new(board: &SourceBoard) -> Self {
-        let queue = board.queue_now();
-        Self {
-            records: queue.records,
-            bytes: queue.bytes,
-            fill_ratio: queue.fill_ratio,
-        }
-    }
-}
-
-impl From<SnapshotView> for SnapshotStatus {
-    fn from(view: SnapshotView) -> Self {
-        Self {
-            rows: view.rows,
-            estimated_rows: view.estimated_rows,
-            tables_done: view.tables_done,
-            tables: view.tables,
-            rows_per_second: view.rows_per_second,
         }
     }
 }
