@@ -12,6 +12,7 @@ pub(crate) mod event_id;
 pub(crate) mod file;
 pub(crate) mod foreign;
 pub(crate) mod hash;
+pub(crate) mod json_string;
 pub(crate) mod keystore;
 pub(crate) mod lasting_losses;
 pub(crate) mod log;

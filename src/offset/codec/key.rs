@@ -3,6 +3,8 @@
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::common::json_string::write_string;
+
 /// The text between the connector's name and `topic.prefix` in the key of an offset record.
 const OFFSET_PARTITION: &str = r#",{"server":"#;
 /// The further member in the key of a tables record. Connect may serialize a key that it deletes from a
@@ -42,37 +44,13 @@ pub(crate) fn may_be_key_of_walpost(key: &[u8]) -> bool {
 
 fn encode_key(connector: &str, partition: &[&str], topic_prefix: &str) -> Vec<u8> {
     let mut text = String::from("[");
-    push_json_string(&mut text, connector);
+    write_string(&mut text, connector);
     for member in partition {
         text.push_str(member);
-        push_json_string(&mut text, topic_prefix);
+        write_string(&mut text, topic_prefix);
     }
     text.push_str("}]");
     text.into_bytes()
-}
-
-/// Appends a JSON string, escaped as Jackson does: control characters and characters outside the
-/// Basic Multilingual Plane in upper-case hexadecimal, everything else unchanged.
-fn push_json_string(out: &mut String, text: &str) {
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\u{8}' => out.push_str("\\b"),
-            '\t' => out.push_str("\\t"),
-            '\n' => out.push_str("\\n"),
-            '\u{c}' => out.push_str("\\f"),
-            '\r' => out.push_str("\\r"),
-            '\0'..='\u{1f}' | '\u{10000}'.. => {
-                for unit in c.encode_utf16(&mut [0; 2]) {
-                    out.push_str(&format!("\\u{unit:04X}"));
-                }
-            }
-            c => out.push(c),
-        }
-    }
-    out.push('"');
 }
 
 /// How a key in the offsets topic relates to a connector.

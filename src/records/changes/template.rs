@@ -9,13 +9,13 @@ use std::borrow::Cow;
 
 use super::envelope::{Metadata, TableSchemas, VERSION};
 use super::{Images, Op};
+use crate::common::json_string::write_string;
 use crate::common::record::{Header, Record};
 use crate::config::{Converter, JsonConverter, PredicateTest, TransformKind};
 use crate::postgres::row::Cell;
 use crate::records::columns::{BoundColumn, Row, Table};
 use crate::records::convert::{self, write_json};
 use crate::records::draft::legal_timestamp;
-use crate::records::json::write_string;
 use crate::records::schema::Schema;
 use crate::records::types::Codec;
 use crate::records::value::Value;

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::members::unescape;
+use crate::common::json_string::{write_java_escaped, write_java_string};
 use crate::config::computed::Context;
 use crate::config::{BinaryMode, IntervalMode, TimeMode};
 use crate::records::columns::BoundColumn;
-use crate::records::json::{write_java_escaped, write_java_string};
 use crate::records::schema::{Kind, Schema};
 use crate::records::types::{Codec, ValueSource};
 use crate::records::value::Value;

@@ -4,11 +4,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ConversionError;
+use crate::common::json_string::write_string;
 use crate::config::JsonConverter;
 use crate::records::expand::{half_expanded, is_untyped};
 use crate::records::java;
 use crate::records::java::put;
-use crate::records::json::write_string;
 use crate::records::schema::{Kind, Schema};
 use crate::records::value::Value;
 

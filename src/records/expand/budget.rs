@@ -6,6 +6,7 @@
 //! entry, which takes a hundred times the entry's size. Its fields and structs are therefore counted too.
 
 use super::search::NameSearch;
+use crate::common::json_string::escaped_len_max;
 use crate::records::json::{self, Node};
 use crate::records::problem::RowProblem;
 use crate::records::schema::{Field, Kind, Schema};
@@ -56,7 +57,7 @@ impl Budget {
     pub(super) fn count_struct(&mut self, name: &str, fields: &[Field]) -> Result<(), TooLarge> {
         self.take(STRUCT_BYTES)?;
         self.take(fields.len().saturating_mul(FIELD_BYTES))?;
-        self.take(json::escaped_len_max(name).saturating_mul(NAME_COPIES))
+        self.take(escaped_len_max(name).saturating_mul(NAME_COPIES))
     }
 
     /// Counts the fields of `schema` that the objects in `node` lack. Each has its name in a JSON record.
@@ -72,7 +73,7 @@ impl Budget {
                 for field in fields {
                     match search.find(members, |member| &*member.0, &field.name) {
                         Some(at) => self.count_nulls(&members[at].1, &field.schema)?,
-                        None => self.take(NULL_BYTES + json::escaped_len_max(&field.name))?,
+                        None => self.take(NULL_BYTES + escaped_len_max(&field.name))?,
                     }
                 }
             }

@@ -9,10 +9,10 @@ use super::{
     Codec, Numeric, Precision, Unconvertible, ValueSource, binary, calendar, literal, pgvector,
     postgis,
 };
+use crate::common::json_string::write_java_string;
 use crate::config::{DecimalMode, HstoreMode, IntervalMode, TimeMode};
 use crate::records::java;
 use crate::records::java::Decimal;
-use crate::records::json::write_java_string;
 use crate::records::schema::{Kind, Schema};
 use crate::records::value::{Struct, Value};
 

@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::{datum, names};
+use crate::common::json_string::write_string;
 use crate::config::{AvroConverter, RegistryApi};
 use crate::records::convert::schema_text;
 use crate::records::java::{self, put};
-use crate::records::json::write_string;
 use crate::records::schema::{Field, Kind, Schema};
 use crate::records::value::Value;
 
