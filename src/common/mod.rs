@@ -32,4 +32,5 @@ pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod tls;
 pub(crate) mod url;
+pub(crate) mod varint;
 pub(crate) mod xid;

@@ -18,6 +18,7 @@ pub(crate) use mismatch::Mismatch;
 
 use super::schema::Field;
 use super::{MAX_DEPTH, Record, Schema, TimeUnit, Type};
+use crate::common::varint;
 
 type Encoded = Result<(), Mismatch>;
 
@@ -232,17 +233,8 @@ impl Encoder<'_> {
     }
 
     fn long(&mut self, number: i64) {
-        write_long(self.out, number);
+        varint::write(self.out, number);
     }
-}
-
-fn write_long(out: &mut Vec<u8>, number: i64) {
-    let mut zigzag = ((number << 1) ^ (number >> 63)).cast_unsigned();
-    while zigzag >= 0x80 {
-        out.push(zigzag as u8 | 0x80);
-        zigzag >>= 7;
-    }
-    out.push(zigzag as u8);
 }
 
 /// Finds the members of an object for the fields of a record.

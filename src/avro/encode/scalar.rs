@@ -6,9 +6,10 @@
 
 use std::borrow::Cow;
 
-use super::{Encoded, Encoder, Mismatch, Shape, write_long};
+use super::{Encoded, Encoder, Mismatch, Shape};
 use crate::avro::number::{self, Digits, INEXACT, NOT_DECIMAL, OUT_OF_RANGE};
 use crate::avro::{Logical, TimeUnit, Type};
+use crate::common::varint;
 
 /// Bounds the padding that a schema can ask for.
 pub(super) const MAX_PADDED_BYTES: usize = 64 << 10;
@@ -154,9 +155,9 @@ impl Encoder<'_> {
         let scale = number::written_scale(text).ok_or(NOT_DECIMAL)?;
         let unscaled = number::decimal(text, scale, None)?;
         let mut bytes = Vec::new();
-        write_long(&mut bytes, unscaled.len() as i64);
+        varint::write(&mut bytes, unscaled.len() as i64);
         bytes.extend_from_slice(&unscaled);
-        write_long(&mut bytes, scale.into());
+        varint::write(&mut bytes, scale.into());
         self.bytes(None, &bytes)
     }
 

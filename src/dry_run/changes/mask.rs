@@ -12,6 +12,7 @@
 use std::borrow::Cow;
 
 use crate::common::record::{Header, Record};
+use crate::common::varint;
 use crate::records::{Item, SOURCE_VERSION};
 
 /// A value that may differ, by how it is written.
@@ -101,13 +102,8 @@ impl Volatile {
 }
 
 fn avro_long(number: u64) -> Vec<u8> {
-    let mut rest = number << 1;
     let mut bytes = Vec::new();
-    while rest >= 0x80 {
-        bytes.push(rest.to_le_bytes()[0] | 0x80);
-        rest >>= 7;
-    }
-    bytes.push(rest.to_le_bytes()[0]);
+    varint::write_unsigned(&mut bytes, number << 1);
     bytes
 }
 

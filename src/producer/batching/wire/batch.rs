@@ -7,6 +7,7 @@ use std::fmt;
 use bytes::{BufMut as _, Bytes};
 
 use super::{Compressor, ProducerId};
+use crate::common::varint;
 
 const HEADER_BYTES: usize = 61;
 /// The length field counts the bytes from here on.
@@ -86,26 +87,26 @@ impl BatchBuilder {
         let timestamp_delta = record.timestamp_ms.wrapping_sub(self.first_timestamp_ms);
         let offset_delta = i64::from(self.records);
         let length = size_of_val(&attributes)
-            + varint_size(timestamp_delta)
-            + varint_size(offset_delta)
+            + varint::size(timestamp_delta)
+            + varint::size(offset_delta)
             + field_size(record.key)
             + field_size(record.value)
-            + varint_size(header_count)
+            + varint::size(header_count)
             + self.headers.len();
-        let added = varint_size(length as i64) + length;
+        let added = varint::size(length as i64) + length;
         if self.records > 0 && self.size() + added > max_bytes {
             return false;
         }
 
         let out = &mut self.bytes;
         out.reserve(added);
-        put_varint(out, length as i64);
+        varint::write(out, length as i64);
         out.push(attributes);
-        put_varint(out, timestamp_delta);
-        put_varint(out, offset_delta);
+        varint::write(out, timestamp_delta);
+        varint::write(out, offset_delta);
         put_field(out, record.key);
         put_field(out, record.value);
-        put_varint(out, header_count);
+        varint::write(out, header_count);
         out.extend_from_slice(&self.headers);
         self.records += 1;
         self.max_timestamp_ms = self.max_timestamp_ms.max(record.timestamp_ms);
@@ -169,31 +170,14 @@ impl fmt::Debug for SealedBatch {
     }
 }
 
-fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)) as u64
-}
-
-fn varint_size(value: i64) -> usize {
-    (zigzag(value) | 1).ilog2() as usize / 7 + 1
-}
-
-fn put_varint(out: &mut Vec<u8>, value: i64) {
-    let mut rest = zigzag(value);
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
-}
-
 fn field_size(field: Option<&[u8]>) -> usize {
     match field {
-        Some(bytes) => varint_size(bytes.len() as i64) + bytes.len(),
-        None => varint_size(NULL_LENGTH),
+        Some(bytes) => varint::size(bytes.len() as i64) + bytes.len(),
+        None => varint::size(NULL_LENGTH),
     }
 }
 
 fn put_field(out: &mut Vec<u8>, field: Option<&[u8]>) {
-    put_varint(out, field.map_or(NULL_LENGTH, |bytes| bytes.len() as i64));
+    varint::write(out, field.map_or(NULL_LENGTH, |bytes| bytes.len() as i64));
     out.extend_from_slice(field.unwrap_or_default());
 }

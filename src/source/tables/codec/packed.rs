@@ -23,6 +23,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use crate::common::table::Oid;
+use crate::common::varint;
 use crate::common::xid::Xid;
 use crate::observability::{ComparisonVerdict, LastComparison, MarkCause};
 use crate::source::change_events::publication::Operations;
@@ -231,12 +232,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn number(&mut self, number: impl Into<u64>) {
-        let mut rest: u64 = number.into();
-        while rest >= 0x80 {
-            self.bytes.push((rest as u8) | 0x80);
-            rest >>= 7;
-        }
-        self.bytes.push(rest as u8);
+        varint::write_unsigned(&mut self.bytes, number.into());
     }
 
     pub(super) fn size(&mut self, size: usize) {
