@@ -1,11 +1,12 @@
 //! The routes for incremental snapshots, and for drift between tables and their change event
 //! topics. They extend Connect's REST API.
 
-use axum::extract::State;
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json, RequestPartsExt as _, Router};
 use serde_json::value::RawValue;
 
 use super::connect::{Answer, PathParams, Query, encoded};
@@ -17,7 +18,6 @@ use super::snapshot_bodies::{
     Clearance, Cleared, InvalidKey, KeyLookup, Listing, OldKeysRequest, Receipt, RemainingMarks,
     Selection,
 };
-use super::users::AuthenticatedUser;
 use crate::admin::named_keys::{KeyOptions, Lookup, OmittedKeys};
 use crate::config::SnapshotRequest;
 use crate::config::syntax::key_list::{
@@ -91,14 +91,7 @@ async fn list(
     }))
 }
 
-async fn change<const IS_STOP: bool>(
-    State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
-    PathParams(name): PathParams<String>,
-    (query, headers): (Query, HeaderMap),
-    user: Option<Extension<AuthenticatedUser>>,
-    body: Body,
-) -> Result<Response, Refusal> {
+async fn change<const IS_STOP: bool>(call: Call, body: Body) -> Result<Response, Refusal> {
     let selection: Selection<Box<RawValue>> = match body.0.trim_ascii() {
         b"" => Selection::default(),
         json => serde_json::from_slice(json).map_err(|_| {
@@ -116,8 +109,7 @@ async fn change<const IS_STOP: bool>(
     } else {
         "snapshots"
     };
-    let forwarding = forward(&herder, &peers, (&name, route), (&query, &headers), body);
-    if let Some(response) = forwarding.await? {
+    if let Some(response) = call.forward(route, body).await? {
         return Ok(response);
     }
     let mut omitted = OmittedKeys::default();
@@ -127,7 +119,11 @@ async fn change<const IS_STOP: bool>(
             max_deletes,
             pin_to_partition: selection.pin_to_partition,
         };
-        let found = match herder.look_up_keys(&name, request, keys, options).await? {
+        let found = match call
+            .herder
+            .look_up_keys(&call.name, request, keys, options)
+            .await?
+        {
             Lookup::Found(found) => found,
             Lookup::Invalid(index, cause) => return Ok(invalid_key(index, &cause)),
         };
@@ -154,7 +150,10 @@ async fn change<const IS_STOP: bool>(
         }
         request = SnapshotRequest::for_keys(found.table, found.named);
     }
-    let receipt = herder.snapshot(&name, request, requester(user)).await?;
+    let receipt = call
+        .herder
+        .snapshot(&call.name, request, call.requester)
+        .await?;
     let mut message = receipt_message(&receipt, IS_STOP);
     message.extend(omitted.notes().iter().map(|note| format!("; {note}")));
     let code = if IS_STOP {
@@ -171,33 +170,20 @@ async fn change<const IS_STOP: bool>(
     Ok((code, Json(answer)).into_response())
 }
 
-async fn clear_possible_losses(
-    State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
-    PathParams(name): PathParams<String>,
-    (query, headers): (Query, HeaderMap),
-    user: Option<Extension<AuthenticatedUser>>,
-    body: Body,
-) -> Result<Response, Refusal> {
+async fn clear_possible_losses(call: Call, body: Body) -> Result<Response, Refusal> {
     let Clearance { id, tables } = match body.0.trim_ascii() {
         b"" => Clearance::default(),
         json => serde_json::from_slice(json)
             .map_err(|_| invalid(r#"the body must be empty, {"id": "…"} or {"tables": […]}"#))?,
     };
-    let forwarding = forward(
-        &herder,
-        &peers,
-        (&name, "drift/clear"),
-        (&query, &headers),
-        body,
-    );
-    if let Some(response) = forwarding.await? {
+    if let Some(response) = call.forward("drift/clear", body).await? {
         return Ok(response);
     }
     if let Some(tables) = tables {
         let request = SnapshotRequest::new(false, tables, None).map_err(|cause| invalid(&cause))?;
-        let tables = herder
-            .dismiss_marks(&name, request, requester(user))
+        let tables = call
+            .herder
+            .dismiss_marks(&call.name, request, call.requester)
             .await?;
         let message = format!(
             "the status no longer reports {} as outdated",
@@ -206,8 +192,8 @@ async fn clear_possible_losses(
         let tables = Some(tables);
         return Ok(Json(Cleared { message, tables }).into_response());
     }
-    herder
-        .clear_possible_losses(&name, id, requester(user))
+    call.herder
+        .clear_possible_losses(&call.name, id, call.requester)
         .await?;
     let message = "the status no longer warns that changes may be missing".to_owned();
     Ok(Json(Cleared {
@@ -217,60 +203,33 @@ async fn clear_possible_losses(
     .into_response())
 }
 
-async fn comparison(
-    State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
-    PathParams(name): PathParams<String>,
-    (query, headers): (Query, HeaderMap),
-    user: Option<Extension<AuthenticatedUser>>,
-    body: Body,
-) -> Result<Response, Refusal> {
+async fn comparison(call: Call, body: Body) -> Result<Response, Refusal> {
     let result: ComparisonResult = serde_json::from_slice(&body.0)
         .map_err(|_| invalid("the body must be a result of \"walpost verify\""))?;
-    let forwarding = forward(
-        &herder,
-        &peers,
-        (&name, "drift/comparison"),
-        (&query, &headers),
-        body,
-    );
-    if let Some(response) = forwarding.await? {
+    if let Some(response) = call.forward("drift/comparison", body).await? {
         return Ok(response);
     }
-    let marked_tables = herder
-        .apply_comparison(&name, result, requester(user))
+    let marked_tables = call
+        .herder
+        .apply_comparison(&call.name, result, call.requester)
         .await?;
     Ok(Json(RemainingMarks { marked_tables }).into_response())
 }
 
-async fn old_keys(
-    State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
-    PathParams(name): PathParams<String>,
-    (query, headers): (Query, HeaderMap),
-    user: Option<Extension<AuthenticatedUser>>,
-    body: Body,
-) -> Result<Response, Refusal> {
+async fn old_keys(call: Call, body: Body) -> Result<Response, Refusal> {
     let request: OldKeysRequest = serde_json::from_slice(&body.0).map_err(|_| {
         invalid(r#"the body must have "table" and optionally "max_deletes", or "id""#)
     })?;
-    let forwarding = forward(
-        &herder,
-        &peers,
-        (&name, "drift/old-keys"),
-        (&query, &headers),
-        body,
-    );
-    if let Some(response) = forwarding.await? {
+    if let Some(response) = call.forward("drift/old-keys", body).await? {
         return Ok(response);
     }
     let id = match request {
         OldKeysRequest::Start { table, max_deletes } => {
-            herder
-                .delete_old_keys(&name, table, max_deletes, requester(user))
+            call.herder
+                .delete_old_keys(&call.name, table, max_deletes, call.requester)
                 .await?
         }
-        OldKeysRequest::Poll { id } => match herder.deleted_old_keys(&name, &id)? {
+        OldKeysRequest::Poll { id } => match call.herder.deleted_old_keys(&call.name, &id)? {
             Some(deleted) => return Ok(Json(deleted).into_response()),
             None => id,
         },
@@ -278,37 +237,60 @@ async fn old_keys(
     Ok((StatusCode::ACCEPTED, Json(OldKeysRequest::Poll { id })).into_response())
 }
 
-/// Forwards a request to the worker that runs connector `name`, and returns the response. Returns
-/// `None` if this worker must handle the request itself.
-async fn forward(
-    herder: &Herder,
-    peers: &Peers,
-    (name, route): (&str, &str),
-    (query, headers): (&Query, &HeaderMap),
-    body: Body,
-) -> Result<Option<Response>, Refusal> {
-    let worker = herder.other_worker(name)?;
-    let Some(worker) = worker.filter(|_| !query.has_value("forward", "false")) else {
-        return Ok(None);
-    };
-    let path = format!("connectors/{}/{route}?forward=false", encoded(name));
-    let login = headers.get(header::AUTHORIZATION).cloned();
-    let (code, body) = peers
-        .post(&worker, &path, body.0, login)
-        .await
-        .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
-    // A loopback client's write access does not extend to another worker's listener.
-    if code == StatusCode::FORBIDDEN {
-        return Err(Refusal::Disabled(format!(
-            "the connector runs on worker {worker}, which rejects changes from other hosts; run the \
-             command on that worker, or set rest.write=all (CONNECT_REST_WRITE=all) there"
-        )));
+/// A request that the worker which runs the connector must handle.
+struct Call {
+    herder: Herder,
+    peers: Peers,
+    name: String,
+    may_forward: bool,
+    login: Option<HeaderValue>,
+    requester: String,
+}
+
+impl FromRequestParts<Herder> for Call {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, herder: &Herder) -> Result<Self, Response> {
+        let (Extension(peers), PathParams(name), query, user): (_, _, Query, _) =
+            parts.extract_with_state(herder).await?;
+        Ok(Self {
+            herder: herder.clone(),
+            peers,
+            name,
+            may_forward: !query.has_value("forward", "false"),
+            login: parts.headers.get(header::AUTHORIZATION).cloned(),
+            requester: requester(user),
+        })
     }
-    let json = [(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    )];
-    Ok(Some((code, json, body).into_response()))
+}
+
+impl Call {
+    /// Forwards the request to the worker that runs the connector, and returns the response. Returns
+    /// `None` if this worker must handle the request itself.
+    async fn forward(&self, route: &str, body: Body) -> Result<Option<Response>, Refusal> {
+        let worker = match self.herder.other_worker(&self.name)? {
+            Some(worker) if self.may_forward => worker,
+            _ => return Ok(None),
+        };
+        let path = format!("connectors/{}/{route}?forward=false", encoded(&self.name));
+        let (code, body) = self
+            .peers
+            .post(&worker, &path, body.0, self.login.clone())
+            .await
+            .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
+        // A loopback client's write access does not extend to another worker's listener.
+        if code == StatusCode::FORBIDDEN {
+            return Err(Refusal::Disabled(format!(
+                "the connector runs on worker {worker}, which rejects changes from other hosts; run the \
+                 command on that worker, or set rest.write=all (CONNECT_REST_WRITE=all) there"
+            )));
+        }
+        let json = [(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        )];
+        Ok(Some((code, json, body).into_response()))
+    }
 }
 
 fn invalid(cause: &str) -> Refusal {
