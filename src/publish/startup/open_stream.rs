@@ -197,18 +197,12 @@ fn start_options(
     foreign: Foreign,
 ) -> StartOptions {
     let connector = &context.connector;
+    let ownership = context.ownership.clone();
     StartOptions {
-        slot: connector.slot.name.clone(),
-        publication: connector.publication.name.clone(),
-        at: at.lsn(),
-        messages: connector.wants_messages(),
-        tables: connector.tables.clone(),
-        ownership: context.ownership.clone(),
         foreign,
-        stream_params: connector.slot.stream_params.clone(),
-        status_interval: connector.status_interval,
         // If Debezium stored no transaction id, the whole transaction is redelivered.
         skip: partial.filter(|partial| partial.xid.is_some()),
+        ..StartOptions::new(connector, &connector.slot.name, at.lsn(), ownership)
     }
 }
 

@@ -63,6 +63,29 @@ pub(crate) struct StartOptions {
     pub(crate) skip: Option<Partial>,
 }
 
+impl StartOptions {
+    /// The connector's tables in `slot`, from `at` on.
+    pub(crate) fn new(
+        connector: &SourceConnector,
+        slot: &str,
+        at: Lsn,
+        ownership: Ownership,
+    ) -> Self {
+        Self {
+            slot: slot.to_owned(),
+            publication: connector.publication.name.clone(),
+            at,
+            messages: connector.wants_messages(),
+            tables: connector.tables.clone(),
+            ownership,
+            foreign: Foreign::PassOver,
+            stream_params: connector.slot.stream_params.clone(),
+            status_interval: connector.status_interval,
+            skip: None,
+        }
+    }
+}
+
 /// The server's process that streams to us.
 pub(in crate::source) struct Walsender {
     pub(in crate::source) pid: i32,

@@ -16,8 +16,8 @@ use crate::postgres::{Doing, Session, literal};
 use crate::source::row::{Details, Event};
 use crate::source::stream::messages::check_messages;
 use crate::source::{
-    Catalog, Foreign, LastListing, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY,
-    Server, Source, StartOptions, publication_problems,
+    Catalog, LastListing, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY, Server,
+    Source, StartOptions, publication_problems,
 };
 
 /// No standby waits for this slot, so its reader may pause for longer than a connector.
@@ -98,7 +98,8 @@ impl TemporaryStream {
         ownership.recall(also.unwrap_or_default());
         let options = StartOptions {
             messages,
-            ..start_options(connector, &slot.name, read.lsn(), ownership)
+            status_interval: STATUS_INTERVAL,
+            ..StartOptions::new(connector, &slot.name, read.lsn(), ownership)
         };
         let mut source = replication.start(options).await?;
         source.set_routing(connector.clone().into(), routing);
@@ -132,7 +133,8 @@ impl TemporaryStream {
         let (replication, name) = copy_slot(session, connector).await?;
         let options = StartOptions {
             skip: partial.filter(|partial| partial.xid.is_some()),
-            ..start_options(connector, &name, at, tables)
+            status_interval: STATUS_INTERVAL,
+            ..StartOptions::new(connector, &name, at, tables)
         };
         let mut source = replication.start(options).await?;
         source.set_routing(connector.clone().into(), routing);
@@ -205,26 +207,6 @@ pub(in crate::source) async fn copy_slot(
     let connection = &mut replication.connection;
     connection.query(&attempt, Doing::Anything, &sql).await?;
     Ok((replication, name))
-}
-
-fn start_options(
-    connector: &SourceConnector,
-    slot: &str,
-    at: Lsn,
-    ownership: Ownership,
-) -> StartOptions {
-    StartOptions {
-        slot: slot.to_owned(),
-        publication: connector.publication.name.clone(),
-        at,
-        messages: connector.wants_messages(),
-        tables: connector.tables.clone(),
-        ownership,
-        foreign: Foreign::PassOver,
-        stream_params: connector.slot.stream_params.clone(),
-        status_interval: STATUS_INTERVAL,
-        skip: None,
-    }
 }
 
 async fn require_publication(

@@ -11,7 +11,7 @@ use crate::config::SourceConnector;
 use crate::offset::Ownership;
 use crate::postgres::Session;
 use crate::source::row::Event;
-use crate::source::{Foreign, ProbedSlot, Replication, RouteTable, Source, StartOptions};
+use crate::source::{ProbedSlot, Replication, RouteTable, Source, StartOptions};
 
 pub(crate) struct UndeliveredChanges {
     source: Source,
@@ -52,18 +52,7 @@ impl UndeliveredChanges {
         ownership: Ownership,
         range: Range<Lsn>,
     ) -> Result<Self, Failure> {
-        let options = StartOptions {
-            slot,
-            publication: connector.publication.name.clone(),
-            at: range.start,
-            messages: connector.wants_messages(),
-            tables: connector.tables.clone(),
-            ownership,
-            foreign: Foreign::PassOver,
-            stream_params: connector.slot.stream_params.clone(),
-            status_interval: connector.status_interval,
-            skip: None,
-        };
+        let options = StartOptions::new(connector, &slot, range.start, ownership);
         let source = replication.start(options).await?;
         Ok(Self {
             source,
