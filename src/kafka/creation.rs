@@ -9,6 +9,7 @@ use super::{BrokerSettings, RequestError, describe, failed_with};
 use crate::common::error::Failure;
 use crate::common::foreign::NewTopic;
 use crate::common::log::LogCode;
+use crate::config::TopicGroup;
 
 const REPLICAS: i32 = 3;
 const MIN_IN_SYNC_REPLICAS: i32 = 2;
@@ -78,7 +79,16 @@ impl Creation {
     }
 }
 
-impl TopicSpec<'_> {
+impl<'a> TopicSpec<'a> {
+    pub(crate) fn of_group(topic: &'a str, group: &'a TopicGroup) -> Self {
+        Self {
+            topic,
+            partitions: group.partitions,
+            replication_factor: group.replication_factor,
+            settings: &group.settings,
+        }
+    }
+
     pub(super) fn to_new_topic(&self, default: DefaultReplication) -> Result<NewTopic, NulError> {
         let pair = |(name, value): (&String, &String)| {
             Ok((CString::new(name.as_str())?, CString::new(value.as_str())?))

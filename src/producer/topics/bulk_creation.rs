@@ -103,12 +103,10 @@ async fn create_by_groups(
     for topic in topics {
         groups.extend(creation_group(Some(creation), topic)?.map(|group| (topic, group)));
     }
-    let plans = Vec::from_iter(groups.iter().map(|(topic, group)| TopicSpec {
-        topic,
-        partitions: group.partitions,
-        replication_factor: group.replication_factor,
-        settings: &group.settings,
-    }));
+    let plans: Vec<_> = groups
+        .iter()
+        .map(|(topic, group)| TopicSpec::of_group(topic, group))
+        .collect();
     for plans in plans.chunks(TOPICS_PER_REQUEST) {
         if let Err(error) = admin.create_all(plans).await {
             debug!(code = ?error.code, "the topics are created one by one");

@@ -292,12 +292,7 @@ impl Topics {
 
     async fn create(&mut self, topic: &str, group: &TopicGroup) -> Result<(), Failure> {
         let admin = self.admin()?;
-        let plan = TopicSpec {
-            topic,
-            partitions: group.partitions,
-            replication_factor: group.replication_factor,
-            settings: &group.settings,
-        };
+        let plan = TopicSpec::of_group(topic, group);
         let is_new = admin
             .create(&plan, Creation::Create)
             .await

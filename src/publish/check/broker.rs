@@ -45,12 +45,7 @@ pub(crate) async fn topic_creation_warning(connector: &SourceConnector) -> Optio
 async fn rejected_group(connector: &SourceConnector, creation: &TopicCreation) -> Option<Failure> {
     let admin = Inspector::open(&connector.delivery.producer).ok()?;
     for group in &creation.groups {
-        let plan = TopicSpec {
-            topic: SAMPLE_TOPIC,
-            partitions: group.partitions,
-            replication_factor: group.replication_factor,
-            settings: &group.settings,
-        };
+        let plan = TopicSpec::of_group(SAMPLE_TOPIC, group);
         if let Err(error) = admin.create(&plan, Creation::ValidateOnly).await
             && let Code::InvalidReplicationFactor
             | Code::InvalidPartitions

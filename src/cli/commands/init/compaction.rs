@@ -63,12 +63,7 @@ async fn validate(worker: &Worker, source: &SourceConnector, schema: &str) -> Re
         ));
     };
     let admin = Inspector::open(&worker.client)?;
-    let plan = TopicSpec {
-        topic: &topic,
-        partitions: group.partitions,
-        replication_factor: group.replication_factor,
-        settings: &group.settings,
-    };
+    let plan = TopicSpec::of_group(&topic, &group);
     match tokio::time::timeout(TIMEOUT, admin.create(&plan, Creation::ValidateOnly)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(plan.failure(ATTEMPT, "topic.creation.default", &error)),
