@@ -8,7 +8,7 @@ use super::check::unknown::is_registry_option;
 use super::problem::Findings;
 use super::properties::{APICURIO_AVRO, AVRO, CONFLUENT_AVRO, CONVERTER, FRAMEWORK, Family};
 use super::settings::Settings;
-use super::validated::{Converter, Converters, JsonConverter};
+use super::validated::{Converter, Converters};
 
 /// The three converter properties.
 pub(super) const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
@@ -153,13 +153,7 @@ pub(super) fn of_class(class: &str) -> Result<Converter, String> {
     let package = class.strip_suffix(simple).unwrap_or_default();
     let known = match (package, simple) {
         ("org.apache.kafka.connect.storage." | "", "StringConverter") => Converter::String,
-        ("org.apache.kafka.connect.json." | "", "JsonConverter") => {
-            Converter::Json(JsonConverter {
-                schemas: true,
-                decimal_numeric: false,
-                null_to_default: true,
-            })
-        }
+        ("org.apache.kafka.connect.json." | "", "JsonConverter") => Converter::json(true),
         ("org.apache.kafka.connect.storage." | "", "SimpleHeaderConverter") => {
             Converter::SimpleHeader
         }

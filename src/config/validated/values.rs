@@ -141,6 +141,15 @@ pub(crate) enum Converter {
 }
 
 impl Converter {
+    /// `JsonConverter` with Connect's defaults, apart from `schemas.enable`.
+    pub(crate) fn json(schemas: bool) -> Self {
+        Converter::Json(JsonConverter {
+            schemas,
+            decimal_numeric: false,
+            null_to_default: true,
+        })
+    }
+
     /// The Avro converter that this is, or delegates to.
     pub(crate) fn avro(&self) -> Option<&super::AvroConverter> {
         match self {

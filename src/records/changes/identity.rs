@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::common::table::TableName;
-use crate::config::{Converter, IdentityEffect, JsonConverter, SourceConnector, Transform};
+use crate::config::{Converter, IdentityEffect, SourceConnector, Transform};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{Item, RecordBuilder, described, fixed_change_topic, raw_topic, transform};
 use crate::source::incremental::Plan;
@@ -115,11 +115,7 @@ fn probe_key(
     connector.routing.transaction_topic = None;
     let converters = &mut connector.routing.converters;
     for converter in [&mut converters.key, &mut converters.value] {
-        *converter = Converter::Json(JsonConverter {
-            schemas: true,
-            decimal_numeric: false,
-            null_to_default: true,
-        });
+        *converter = Converter::json(true);
     }
     let mut builder = RecordBuilder::new(&connector, "");
     builder.bind_resolved(relation, &plan.resolved).ok()?;

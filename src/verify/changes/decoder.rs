@@ -96,11 +96,7 @@ pub(super) fn key_parts(converter: &Converter, key: &[u8]) -> Option<Vec<KeyPart
 /// Panics unless a payload is a part of its text, whatever has preceded it. Each line is a key.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn check_change_keys(text: &str) {
-    let json = Converter::Json(crate::config::JsonConverter {
-        schemas: true,
-        decimal_numeric: false,
-        null_to_default: true,
-    });
+    let json = Converter::json(true);
     let mut remover = SchemaRemover::default();
     for line in text.lines() {
         let payload = remover.payload(line);

@@ -12,7 +12,7 @@ use super::tables::ComparedTable;
 use crate::avro::Schema;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
-use crate::config::{Converter, JsonConverter, SourceConnector};
+use crate::config::{Converter, SourceConnector};
 use crate::postgres::row::{Cell, OwnedTuple};
 use crate::records::{RecordBuilder, raw_topic};
 use crate::registry::Resolver;
@@ -159,11 +159,7 @@ async fn published_key(
         RegistryAccess::Configured => Resolver::new(converters),
         RegistryAccess::ReadOnly => {
             // The value's Avro schema may not be registered yet.
-            converters.value = Converter::Json(JsonConverter {
-                schemas: false,
-                decimal_numeric: false,
-                null_to_default: true,
-            });
+            converters.value = Converter::json(false);
             Resolver::read_only(converters, Duration::ZERO)
         }
     };
@@ -234,11 +230,7 @@ mod tests {
 
     #[test]
     fn only_another_schema_name_order_or_type_makes_a_key_old() {
-        let json = Converter::Json(JsonConverter {
-            schemas: true,
-            decimal_numeric: false,
-            null_to_default: true,
-        });
+        let json = Converter::json(true);
         let long = r#"{"schema":{"type":"int64"},"payload":1}"#;
         for (converter, sample, key, is_admitted) in [
             (&json, r#"{"id":1}"#, r#"{"id":-20}"#, true),

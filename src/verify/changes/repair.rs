@@ -16,7 +16,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::record::FastMap;
 use crate::common::table::Oid;
 use crate::config::syntax::key_list::MAX_REQUEST_KEYS;
-use crate::config::{Converter, JsonConverter, SourceConnector};
+use crate::config::{Converter, SourceConnector};
 use crate::kafka::{Role, Settings};
 use crate::postgres::Session;
 use crate::records::RecordBuilder;
@@ -281,11 +281,7 @@ impl Deletes {
         let mut connector = connector.clone();
         connector.routing.transaction_topic = None;
         // The value's Avro schema may not be registered yet.
-        connector.routing.converters.value = Converter::Json(JsonConverter {
-            schemas: false,
-            decimal_numeric: false,
-            null_to_default: true,
-        });
+        connector.routing.converters.value = Converter::json(false);
         let mut builders = FastMap::default();
         for plan in plans {
             let mut builder = RecordBuilder::new(&connector, "");
