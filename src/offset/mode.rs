@@ -50,22 +50,11 @@ impl Mode {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("it was stored for {stored}, but the connector is configured for {configured}")]
 pub(crate) struct ModeMismatch {
     stored: Mode,
     configured: Mode,
-}
-
-impl std::error::Error for ModeMismatch {}
-
-impl fmt::Display for ModeMismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { stored, configured } = self;
-        write!(
-            f,
-            "it was stored for {stored}, but the connector is configured for {configured}"
-        )
-    }
 }
 
 impl fmt::Display for Mode {

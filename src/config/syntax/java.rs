@@ -5,23 +5,14 @@
 //! purpose: Java's `.` stops at `\r`, U+0085, U+2028 and U+2029 too, which no topic, table or
 //! column name can contain without being refused elsewhere.
 
-use std::fmt;
-
 use fancy_regex::{Expr, Regex};
 
 use super::regex_size::{self, MAX_MIB};
 
 /// Why an expression was refused.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub(crate) struct RegexError(String);
-
-impl fmt::Display for RegexError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for RegexError {}
 
 pub(super) fn refuse<T>(text: impl Into<String>) -> Result<T, RegexError> {
     Err(RegexError(text.into()))

@@ -1,7 +1,5 @@
 //! The herder's results, in the JSON format of Connect's REST API, and its errors.
 
-use std::fmt;
-
 use serde::Serialize;
 
 use super::{Restart, State};
@@ -86,7 +84,8 @@ pub(crate) struct TaskStatus {
 
 /// Why a management request was rejected or has failed. Where Connect has a message for the error,
 /// the text is Connect's, because clients match on it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub(crate) enum Refusal {
     /// The connector, task, plugin or logger does not exist (HTTP 404).
     Unknown(String),
@@ -250,19 +249,6 @@ impl Refusal {
              worker it keeps configurations in config.storage.topic and accepts changes through the REST API"
                 .to_owned(),
         )
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refusal::Unknown(text)
-            | Refusal::Exists(text)
-            | Refusal::Invalid(text)
-            | Refusal::Disabled(text)
-            | Refusal::Starting(text)
-            | Refusal::Failed(text) => f.write_str(text),
-        }
     }
 }
 
