@@ -149,35 +149,41 @@ impl LockWait {
         Ok(())
     }
 
+    /// Repeats `attempt` while it fails at a lock.
+    pub(crate) async fn retry<T, F>(mut self, attempt: impl Fn() -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        loop {
+            match attempt().await {
+                Err(failure) => self.retry_after(failure).await?,
+                done => return done,
+            }
+        }
+    }
+
     /// Runs a query on the application's tables. Even a query on one table can hold one lock while it waits for
     /// another, if the table has partitions. The session must not be in a transaction.
     pub(crate) async fn query(
-        mut self,
+        self,
         session: &Session,
         attempt: &str,
         sql: &str,
     ) -> Result<QueryResult, Failure> {
         let sql = format!("{}; {sql}", LockTimeout::Short.for_transaction());
-        loop {
-            match session.query(attempt, &sql).await {
-                Ok(result) => return Ok(result),
-                Err(failure) => self.retry_after(failure).await?,
-            }
-        }
+        self.retry(|| session.query(attempt, &sql)).await
     }
 
     /// Runs `sql` as one transaction, which locks the quoted `tables` against migrations.
     pub(crate) async fn run(
-        mut self,
+        self,
         session: &Session,
         attempt: &str,
         sql: &str,
         tables: &[String],
     ) -> Result<(), Failure> {
-        while let Err(failure) = try_with_locks(session, attempt, sql, tables).await {
-            self.retry_after(failure).await?;
-        }
-        Ok(())
+        self.retry(|| try_with_locks(session, attempt, sql, tables))
+            .await
     }
 
     /// Waits until no migration has locked the quoted `table`, and then runs `sql`, which locks it exclusively.

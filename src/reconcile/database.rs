@@ -46,13 +46,9 @@ impl ComparedDatabase {
         formats: &str,
     ) -> Result<Self, Failure> {
         let limit = Some(database.query_timeout).filter(|it| !it.is_zero());
-        let mut wait = LockWait::new(limit);
-        loop {
-            match Self::try_open(database, &queries, row_security, formats).await {
-                Err(failure) => wait.retry_after(failure).await?,
-                done => return done,
-            }
-        }
+        LockWait::new(limit)
+            .retry(|| Self::try_open(database, &queries, row_security, formats))
+            .await
     }
 
     async fn try_open(
@@ -124,13 +120,9 @@ impl ComparedDatabase {
     /// All keys that changed since `since`, in the order of their bytes. They come on a session of their
     /// own, so that this one can be asked meanwhile.
     pub(super) async fn scan(&self, since: &str) -> Result<KeyScan, Failure> {
-        let mut wait = LockWait::within_query_timeout(&self.session);
-        loop {
-            match self.try_scan(since).await {
-                Err(failure) => wait.retry_after(failure).await?,
-                done => return done,
-            }
-        }
+        LockWait::within_query_timeout(&self.session)
+            .retry(|| self.try_scan(since))
+            .await
     }
 
     async fn try_scan(&self, since: &str) -> Result<KeyScan, Failure> {
@@ -154,13 +146,9 @@ impl ComparedDatabase {
         since: &str,
         keys: &[String],
     ) -> Result<HashMap<String, QueryStates>, Failure> {
-        let mut wait = LockWait::within_query_timeout(&self.session);
-        loop {
-            match self.try_look(since, keys).await {
-                Err(failure) => wait.retry_after(failure).await?,
-                done => return done,
-            }
-        }
+        LockWait::within_query_timeout(&self.session)
+            .retry(|| self.try_look(since, keys))
+            .await
     }
 
     async fn try_look(
