@@ -92,10 +92,7 @@ impl Observability {
     /// Whether connector `name` holds its replication slot in this process; `None` if the name is
     /// unknown. A sink has the role [`SlotRole::None`], because several processes run it at once.
     pub(crate) fn role(&self, name: &str) -> Option<SlotRole> {
-        let reporters = self.connectors();
-        let own = reporters
-            .iter()
-            .find(|reporter| reporter.about.name == name)?;
+        let own = self.reporter_of(name)?;
         Some(if own.about.slot.is_some() {
             SlotRole::of(own.board.lock().current_state())
         } else {
@@ -105,10 +102,7 @@ impl Observability {
 
     /// The class and the code of the error that has stopped connector `name`. They are known before its thread ends.
     pub(crate) fn failure(&self, name: &str) -> Option<(Class, LogCode)> {
-        let reporters = self.connectors();
-        let own = reporters
-            .iter()
-            .find(|reporter| reporter.about.name == name)?;
+        let own = self.reporter_of(name)?;
         let board = own.board.lock();
         match board.current_state() {
             State::Stopped { class, .. } => class.map(|class| (class, board.error_code)),
@@ -126,12 +120,8 @@ impl Observability {
     /// Whether connector `name` could miss an event that is committed now. A wait for a table does
     /// not count, because a client may run its migrations only once the task is running.
     pub(crate) fn awaits_slot(&self, name: &str) -> bool {
-        let reporters = self.connectors();
-        let own = reporters
-            .iter()
-            .find(|reporter| reporter.about.name == name);
         // A connector is briefly unknown while its configuration is replaced.
-        own.is_none_or(|own| {
+        self.reporter_of(name).is_none_or(|own| {
             let source = &own.board.lock().source;
             own.about.direction == Direction::Source
                 && !source.is_capturing
@@ -142,11 +132,14 @@ impl Observability {
     /// How often connector `name` has taken on work through a consumer group rebalance or a
     /// reconciliation run.
     pub(crate) fn assignments(&self, name: &str) -> u64 {
-        let reporters = self.connectors();
-        let own = reporters
-            .iter()
-            .find(|reporter| reporter.about.name == name);
-        own.map_or(0, |reporter| reporter.assignments.load(Ordering::Relaxed))
+        self.reporter_of(name)
+            .map_or(0, |reporter| reporter.assignments.load(Ordering::Relaxed))
+    }
+
+    fn reporter_of(&self, name: &str) -> Option<Arc<Reporter>> {
+        self.connectors()
+            .into_iter()
+            .find(|reporter| reporter.about.name == name)
     }
 
     pub(super) fn connectors(&self) -> Vec<Arc<Reporter>> {
