@@ -12,6 +12,17 @@ pub(super) fn put(out: &mut String, value: impl std::fmt::Display) {
     let _ = write!(out, "{value}");
 }
 
+/// As [`write_float`], with NaN and the infinities in quotes, because JSON has no such numbers.
+pub(super) fn write_json_float<F>(out: &mut String, value: F)
+where
+    F: Copy + PartialEq + Debug + Display + LowerExp + FromStr + Into<f64>,
+{
+    let quote = if value.into().is_finite() { "" } else { "\"" };
+    out.push_str(quote);
+    write_float(out, value);
+    out.push_str(quote);
+}
+
 /// Appends `Double.toString`, or `Float.toString`, of Java 19 and later: the shortest digits that
 /// mean the number, at least two, with `E` below 10^-3 and from 10^7 on.
 pub(super) fn write_float<F>(out: &mut String, value: F)

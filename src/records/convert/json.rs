@@ -232,18 +232,8 @@ impl Writer {
             Value::Int16(value) => put(out, value),
             Value::Int32(value) => put(out, value),
             Value::Int64(value) | Value::Date(value) => put(out, value),
-            Value::Float32(value) => {
-                let quote = if value.is_finite() { "" } else { "\"" };
-                out.push_str(quote);
-                java::write_float(out, *value);
-                out.push_str(quote);
-            }
-            Value::Float64(value) => {
-                let quote = if value.is_finite() { "" } else { "\"" };
-                out.push_str(quote);
-                java::write_float(out, *value);
-                out.push_str(quote);
-            }
+            Value::Float32(value) => java::write_json_float(out, *value),
+            Value::Float64(value) => java::write_json_float(out, *value),
             Value::String(text) => write_string(out, text),
             Value::Json(text) => out.push_str(text),
             Value::Buffer(bytes) => write_base64(out, bytes),

@@ -271,14 +271,8 @@ fn default(out: &mut String, schema: &Schema, value: &Value<'_>) {
         // A document is never a column's default.
         Value::Null | Value::Document(_) | Value::Json(_) => out.push_str("null"),
         Value::Boolean(value) => put(out, value),
-        Value::Float32(value) if value.is_finite() => java::write_float(out, *value),
-        Value::Float32(value) => default(out, schema, &Value::Float64(f64::from(*value))),
-        Value::Float64(value) => {
-            let quote = if value.is_finite() { "" } else { "\"" };
-            out.push_str(quote);
-            java::write_float(out, *value);
-            out.push_str(quote);
-        }
+        Value::Float32(value) => java::write_json_float(out, *value),
+        Value::Float64(value) => java::write_json_float(out, *value),
         Value::String(text) => write_string(out, text),
         Value::Buffer(bytes) => write_string(out, &latin1(bytes)),
         Value::Bytes(bytes) => write_string(out, &latin1(bytes)),
