@@ -283,17 +283,6 @@ impl Settings {
         Ok(client)
     }
 
-    /// Fails if librdkafka rejects a property, without creating a client.
-    pub(crate) fn validate(&self) -> Result<(), Failure> {
-        let native = self
-            .credentials
-            .with_stores(&self.config)?
-            .create_native_config();
-        native
-            .map(drop)
-            .map_err(|error| self.creation_failure(&error))
-    }
-
     /// Converts an error from creating a client. librdkafka may quote a rejected property's value,
     /// which can be a secret, so only the property's name is reported.
     fn creation_failure(&self, error: &KafkaError) -> Failure {

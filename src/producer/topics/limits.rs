@@ -6,7 +6,7 @@ use super::violation::Violation;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::Record;
-use crate::kafka::{Fallback, Inspector, KafkaTools, RECORD_BYTES};
+use crate::kafka::{Fallback, Inspector, KafkaTools, RECORD_BYTES, ResolvedSettings};
 use crate::producer::ProducerOptions;
 use crate::producer::client::choice::TransportChoice;
 use crate::producer::client::transport::batching_settings;
@@ -22,7 +22,7 @@ impl RecordLimits {
     pub(crate) fn new(options: &ProducerOptions) -> Result<Self, Failure> {
         let mut settings = crate::producer::client_settings(options)?;
         batching_settings(&settings)?;
-        settings.validate()?;
+        ResolvedSettings::new(&settings)?;
         // The transports compress a record to different sizes.
         TransportChoice::apply(&mut settings, &options.delivery, &Fallback::default());
         Ok(Self {
