@@ -23,7 +23,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
@@ -42,6 +42,7 @@ use super::slot::replication::{Foreign, StartOptions, Walsender};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::common::record::wall_clock_us;
 use crate::common::table::Oid;
 use crate::config::{Database, SourceConnector};
 use crate::offset::{CommitStamp, PossibleLosses, SeenCommits, Stored};
@@ -512,14 +513,9 @@ impl Source {
         {
             self.finish_streaming_task().await?;
         }
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .ok()
-            .and_then(|since| i64::try_from(since.as_micros()).ok())
-            .unwrap_or(0);
         let confirmed = self.position.confirmed.map_or(0, Lsn::as_u64);
         let received = self.position.received.as_u64().max(confirmed);
-        let update = status_update(received, confirmed, now, ask_reply);
+        let update = status_update(received, confirmed, wall_clock_us(), ask_reply);
         // A new connection gets a status update at once.
         if self.connection.is_some() || !self.is_waiting_for_task() {
             self.connection()?.send(&update).await?;
