@@ -175,10 +175,7 @@ impl Herder {
 
     /// See [`Cluster::config_loss`].
     pub(crate) fn config_loss(&self) -> Option<String> {
-        match &self.store {
-            ConfigStore::Files(_) => None,
-            ConfigStore::Topics(topics) => topics.cluster().ok()?.config_loss(),
-        }
+        self.opened_cluster()?.config_loss()
     }
 
     /// The cluster of a distributed worker, once its topics have been read.
