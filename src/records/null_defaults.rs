@@ -1,9 +1,6 @@
 //! Which parts of a connector file publish a column's default in place of NULL.
 
-use crate::config::{
-    ChangeTransform, Converter, DeleteHandling, EnvelopeEffect, NullEffect, SourceConnector,
-    Transform, TransformKind,
-};
+use crate::config::{Converter, EnvelopeEffect, NullEffect, SourceConnector, Transform};
 
 const OPTION: &str = "replace.null.with.default=false";
 
@@ -18,16 +15,7 @@ pub(crate) fn remedies(connector: &SourceConnector) -> Vec<String> {
 pub(crate) fn transforms_with_option(
     connector: &SourceConnector,
 ) -> impl Iterator<Item = &Transform> {
-    transforms_of_columns(connector).filter(|transform| match &transform.kind {
-        TransformKind::Change(ChangeTransform::Unwrap(unwrap)) => {
-            unwrap.deletes == DeleteHandling::Rewrite
-        }
-        TransformKind::Change(ChangeTransform::Mask(mask)) => !mask.of_key,
-        TransformKind::Change(ChangeTransform::Timestamp(timestamp)) => !timestamp.of_key,
-        TransformKind::Change(ChangeTransform::Flatten(flatten)) => !flatten.of_key,
-        TransformKind::Fields(fields) => !fields.of_key,
-        _ => false,
-    })
+    transforms_of_columns(connector).filter(|transform| transform.kind.can_fill_value())
 }
 
 /// The transforms that reach the columns, and not only the envelope.

@@ -5,7 +5,7 @@
 
 use crate::config::settings::Settings;
 use crate::config::validated::{
-    ChangeTransform, DeleteHandling, EnvelopeEffect, FieldAction, Transform, TransformKind,
+    ChangeTransform, EnvelopeEffect, FieldAction, Transform, TransformKind,
 };
 
 pub(super) fn keep(settings: &Settings, transforms: &mut [Transform]) {
@@ -39,22 +39,13 @@ fn first_to_fill(settings: &Settings, transforms: &[Transform]) -> Option<usize>
 }
 
 fn can_fill(kind: &TransformKind) -> bool {
-    match kind {
-        TransformKind::Change(ChangeTransform::Unwrap(unwrap)) => {
-            unwrap.deletes == DeleteHandling::Rewrite
-        }
-        TransformKind::Change(ChangeTransform::Mask(mask)) => !mask.of_key,
-        TransformKind::Change(ChangeTransform::Timestamp(timestamp)) => !timestamp.of_key,
-        TransformKind::Change(ChangeTransform::Flatten(flatten)) => !flatten.of_key,
-        TransformKind::Fields(fields) => {
-            !fields.of_key
-                && !matches!(
-                    fields.action,
-                    FieldAction::ExtractField(_) | FieldAction::HeaderFrom { remove: false, .. }
-                )
-        }
-        _ => false,
+    if let TransformKind::Fields(fields) = kind
+        && let FieldAction::ExtractField(_) | FieldAction::HeaderFrom { remove: false, .. } =
+            fields.action
+    {
+        return false;
     }
+    kind.can_fill_value()
 }
 
 /// Makes a transform that alters one of the key's `fields` alter its default instead of NULL. The `fields` get the

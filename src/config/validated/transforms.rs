@@ -1,6 +1,6 @@
 //! What is done to an event before its converters: predicates, transforms, the Event Router.
 
-use super::{ChangeTransform, NameAdjustment};
+use super::{ChangeTransform, DeleteHandling, NameAdjustment};
 use crate::common::diagnostic::Step;
 use crate::config::computed::ComputedColumn;
 use crate::config::syntax::date_pattern::DatePattern;
@@ -153,6 +153,22 @@ pub(crate) enum TransformKind {
     },
     /// A transform that needs `change.events=true`.
     Change(ChangeTransform),
+}
+
+impl TransformKind {
+    /// Whether `replace.null.with.default=true` would put a column's default into the value.
+    pub(crate) fn can_fill_value(&self) -> bool {
+        match self {
+            TransformKind::Change(ChangeTransform::Unwrap(unwrap)) => {
+                unwrap.deletes == DeleteHandling::Rewrite
+            }
+            TransformKind::Change(ChangeTransform::Mask(mask)) => !mask.of_key,
+            TransformKind::Change(ChangeTransform::Timestamp(timestamp)) => !timestamp.of_key,
+            TransformKind::Change(ChangeTransform::Flatten(flatten)) => !flatten.of_key,
+            TransformKind::Fields(fields) => !fields.of_key,
+            _ => false,
+        }
+    }
 }
 
 /// Something with the members of the key, or of the value.
