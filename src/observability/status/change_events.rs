@@ -80,6 +80,20 @@ pub(crate) struct InitialLoad {
     pub(crate) estimated_rows: Option<u64>,
 }
 
+impl InitialLoad {
+    /// Returns an unfinished initial load in the form of a transactional snapshot, so that both
+    /// have the same metrics and words. The rate is not measured, and neither has it.
+    pub(crate) fn progress(&self) -> Option<SnapshotView> {
+        (!self.state.has_ended()).then_some(SnapshotView {
+            rows: self.rows,
+            estimated_rows: self.estimated_rows,
+            tables_done: self.tables_done,
+            tables: self.tables,
+            rows_per_second: 0.0,
+        })
+    }
+}
+
 #[derive(Debug, Default)]
 pub(in crate::observability) struct ChangeEventReports {
     /// The number of acknowledged records by operation, such as `create`. The map is empty unless
@@ -162,17 +176,8 @@ impl ChangeEventReports {
         Some(load)
     }
 
-    /// Returns an unfinished initial load in the form of a transactional snapshot, so that both
-    /// have the same metrics. The rate is not measured, and no metric has it.
     pub(in crate::observability) fn load_progress(&self, state: &State) -> Option<SnapshotView> {
-        let load = self.initial_load(state)?;
-        (!load.state.has_ended()).then_some(SnapshotView {
-            rows: load.rows,
-            estimated_rows: load.estimated_rows,
-            tables_done: load.tables_done,
-            tables: load.tables,
-            rows_per_second: 0.0,
-        })
+        self.initial_load(state)?.progress()
     }
 
     /// Returns the progress of each table's incremental snapshot. A standby reports none, because

@@ -2,48 +2,34 @@
 
 use super::words::many;
 use crate::common::text::count;
-use crate::observability::ConnectorStatus;
+use crate::observability::{ConnectorStatus, SnapshotView};
 
 #[derive(Debug)]
-pub(crate) struct InitialSnapshot {
-    tables: usize,
-    tables_done: usize,
-    rows: u64,
-    estimated_rows: Option<u64>,
-}
+pub(crate) struct InitialSnapshot(SnapshotView);
 
 impl InitialSnapshot {
     /// Returns `None` unless an initial snapshot is unfinished.
     pub(crate) fn of(figures: &ConnectorStatus) -> Option<Self> {
-        if let Some(snapshot) = &figures.source.snapshot {
-            return Some(Self {
-                tables: snapshot.tables,
-                tables_done: snapshot.tables_done,
-                rows: snapshot.rows,
-                estimated_rows: snapshot.estimated_rows,
-            });
-        }
-        let load = figures.change_events.initial_load.as_ref()?;
-        (!load.state.has_ended()).then_some(Self {
-            tables: load.tables,
-            tables_done: load.tables_done,
-            rows: load.rows,
-            estimated_rows: load.estimated_rows,
-        })
+        let load = figures.change_events.initial_load.as_ref();
+        figures
+            .source
+            .snapshot
+            .or_else(|| load?.progress())
+            .map(Self)
     }
 
     pub(crate) fn rows(&self) -> String {
-        many(self.rows, "row")
+        many(self.0.rows, "row")
     }
 
     /// The text that follows [`InitialSnapshot::rows`].
     pub(crate) fn detail(&self) -> String {
-        let estimate = match self.estimated_rows {
+        let estimate = match self.0.estimated_rows {
             Some(rows) => format!("of about {}", count(rows)),
             None => "so far".to_owned(),
         };
-        let done = count(self.tables_done as u64);
-        let tables = many(self.tables as u64, "table");
+        let done = count(self.0.tables_done as u64);
+        let tables = many(self.0.tables as u64, "table");
         format!("{estimate}, {done} of {tables} done")
     }
 }
