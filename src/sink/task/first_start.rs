@@ -62,8 +62,6 @@ impl Task {
             let client = OffsetClient::with_isolation(sink)?;
             return self.block_on(client.run_once(sink, OffsetClient::logs_for_first_start));
         }
-        self.context
-            .offset_client
-            .with(sink, |client| client.logs_for_first_start(sink))
+        self.ask_kafka(|client| client.logs_for_first_start(sink))
     }
 }

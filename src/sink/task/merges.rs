@@ -299,12 +299,7 @@ impl Task {
         stored: &StoredOffsets,
         topics: &[&GrownTopic],
     ) -> Result<Vec<Option<TopicBacklog>>, Failure> {
-        let logs = self
-            .context
-            .offset_client
-            .with(&self.context.sink, |client| {
-                TopicLogs::look_up(client, topics)
-            });
+        let logs = self.ask_kafka(|client| TopicLogs::look_up(client, topics));
         let logs = self.none_if_unavailable(logs)?;
         topics
             .iter()

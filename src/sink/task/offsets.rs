@@ -14,6 +14,7 @@ use crate::common::log::{CodedMessage, LogCode, warn};
 use crate::sink::apply::leftovers;
 use crate::sink::apply::read_model::Fenced;
 use crate::sink::consume::assignment::Assignment;
+use crate::sink::consume::offset_client::OffsetClient;
 use crate::sink::position::store::{OffsetChanges, StoredOffsets};
 use crate::sink::position::{
     Commit, PartitionLog, TopicId, TopicPartition, recreated, resume, search,
@@ -49,12 +50,7 @@ impl Task {
             &self.context.sink,
         ))?;
         let count = topic_partitions.len();
-        let logs = self
-            .context
-            .offset_client
-            .with(&self.context.sink, |offset_client| {
-                offset_client.logs(topic_partitions)
-            });
+        let logs = self.ask_kafka(|offset_client| offset_client.logs(topic_partitions));
         let Some(mut logs) = self.none_if_unavailable(logs)? else {
             return Ok(());
         };
@@ -186,9 +182,7 @@ impl Task {
         if others.is_empty() || sink.skip_gaps {
             return Ok(BTreeMap::new());
         }
-        self.context
-            .offset_client
-            .with(sink, |offset_client| offset_client.logs(others))
+        self.ask_kafka(|offset_client| offset_client.logs(others))
     }
 
     /// Checks that no topic was deleted, recreated or grown since its offsets were stored. Returns
@@ -205,12 +199,7 @@ impl Task {
             return Ok(true);
         }
         let names = assignment.topic_ids.keys().map(String::as_str).collect();
-        let topics = self
-            .context
-            .offset_client
-            .with(&self.context.sink, |offset_client| {
-                offset_client.describe(&names)
-            });
+        let topics = self.ask_kafka(|offset_client| offset_client.describe(&names));
         let Some(topics) = self.none_if_unavailable(topics)? else {
             return assignment.suspend().map(|()| false);
         };
@@ -239,6 +228,13 @@ impl Task {
         }
         assignment.verified_at = Some(Instant::now());
         Ok(true)
+    }
+
+    pub(super) fn ask_kafka<T>(
+        &self,
+        lookup: impl FnOnce(&OffsetClient) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.context.offset_client.with(&self.context.sink, lookup)
     }
 
     /// Turns a retriable Kafka failure, as in an outage or rebalance, into `None`. The consumer
