@@ -107,14 +107,7 @@ impl Catalog<'_> {
         if rows.is_empty() {
             return Ok(Vec::new());
         }
-        // `ALTER PUBLICATION … SET` renews the publication's `xmin`, which an older member reveals.
-        let members = publication
-            .tables
-            .values()
-            .chain(publication.schemas.values());
-        let is_unaltered = members
-            .min_by_key(|member| member.oid)
-            .is_some_and(|first| first.xid == publication.xid);
+        let is_unaltered = publication.is_unaltered();
         // DDL rewrites a table's row in pg_class, but not the dependency of its row type, whose `xmin`
         // is therefore the transaction that created the table.
         let sql = format!(

@@ -59,6 +59,16 @@ pub(crate) struct Member {
 }
 
 impl Publication {
+    /// Whether its options are those of its creation. `ALTER PUBLICATION … SET` renews the publication's `xmin`, which
+    /// an older member reveals.
+    pub(in crate::source) fn is_unaltered(&self) -> bool {
+        self.tables
+            .values()
+            .chain(self.schemas.values())
+            .min_by_key(|member| member.oid)
+            .is_some_and(|first| first.xid == self.xid)
+    }
+
     /// The start of the comment of a publication that `init --schema` has created.
     pub(crate) const FOR_SCHEMAS: &str = "walpost publishes the schemas ";
 

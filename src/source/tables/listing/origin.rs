@@ -115,14 +115,9 @@ pub(in crate::source::tables) struct Additions<'p> {
 
 impl<'p> Additions<'p> {
     pub(in crate::source::tables) fn of(publication: &'p Publication) -> Self {
-        let members = publication
-            .tables
-            .values()
-            .chain(publication.schemas.values());
-        let first = members.min_by_key(|it| it.oid);
         Self {
             publication,
-            is_unaltered: first.is_some_and(|it| it.xid == publication.xid),
+            is_unaltered: publication.is_unaltered(),
         }
     }
 
