@@ -77,7 +77,7 @@ async fn ask_processes(
     let mut asked = HashSet::new();
     for file in files {
         if let Ok(mut process) = process::for_one_connector(&file.to_string_lossy(), listener).await
-            && asked.insert(process.url.clone())
+            && asked.insert(process.url().to_owned())
         {
             // The `listeners` of one file serve all connectors of its process.
             process.connectors = config

@@ -18,30 +18,31 @@ const LISTENER_HINT: &str = "The address comes from `listeners`. Give the files 
 const VARIABLE_HINT: &str = "The address comes from WALPOST_URL, and --url overrides it";
 
 pub(crate) struct Process {
-    /// It may have a password.
-    pub(super) url: String,
-    /// Where the connectors listen if their files belong to several processes.
-    pub(super) other_urls: Vec<String>,
+    /// At least one, and more if the files belong to several processes. Each may have a password.
+    pub(super) urls: Vec<String>,
     /// The connectors that the command is about; empty for all.
     pub(super) connectors: Vec<String>,
-    /// What to check if no process responds at `url`, or if it lacks a connector.
+    /// What to check if no process responds at a URL, or if it lacks a connector.
     hint: Option<String>,
     /// The files that the command was given, if they are those of one connector.
     pub(super) files: Option<ConnectorFiles>,
-    /// Why `url`, which may be a misspelled file, was not read as one.
+    /// Why the URL, which may be a misspelled file, was not read as one.
     not_a_file: Option<Failure>,
 }
 
 impl Process {
     fn at(url: String) -> Self {
         Self {
-            url,
-            other_urls: Vec::new(),
+            urls: vec![url],
             connectors: Vec::new(),
             hint: None,
             files: None,
             not_a_file: None,
         }
+    }
+
+    pub(super) fn url(&self) -> &str {
+        &self.urls[0]
     }
 
     /// The process that runs these files.
@@ -89,11 +90,10 @@ impl Process {
         for file in files.chunks(1) {
             let mut address = read(file, options)?;
             address.warnings.clear();
-            if let Ok(Self { url, .. }) = Self::of(address, file, options)
-                && url != process.url
-                && !process.other_urls.contains(&url)
+            if let Ok(other) = Self::of(address, file, options)
+                && !process.urls.contains(&other.urls[0])
             {
-                process.other_urls.push(url);
+                process.urls.extend(other.urls);
             }
         }
         Ok(process)
@@ -125,7 +125,7 @@ impl Process {
     /// The routes of the one connector that the argument `word` selects.
     pub(super) fn api(&self, word: &str) -> Result<ConnectorApi, Failure> {
         match &self.connectors[..] {
-            [name] => Ok(ConnectorApi::new(&self.url, name).with_hint(self.hint.clone())),
+            [name] => Ok(ConnectorApi::new(self.url(), name).with_hint(self.hint.clone())),
             names => Err(Failure::config(format!(
                 "{word} has several connectors; give one of their names instead: {}",
                 names.join(", ")
@@ -150,7 +150,7 @@ impl Process {
     /// Completes the failure to connect to this process.
     pub(super) async fn explain(&self, unreachable: Failure) -> Failure {
         if let Some(not_a_file) = &self.not_a_file {
-            let host = self.url.split('/').next().unwrap_or_default();
+            let host = self.url().split('/').next().unwrap_or_default();
             if tokio::net::lookup_host((host, 0)).await.is_err() {
                 return Failure::retriable(format!("{not_a_file}, and no such host"));
             }

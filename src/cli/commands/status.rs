@@ -65,10 +65,10 @@ struct Answers {
 async fn ask_processes(process: &Process) -> Result<Answers, Failure> {
     let mut answers = Answers::default();
     let mut first_failure = None;
-    for url in std::iter::once(&process.url).chain(&process.other_urls) {
+    for url in &process.urls {
         match fetch_from(url, process).await {
             Ok((verdict, _))
-                if !process.other_urls.is_empty()
+                if process.urls.len() > 1
                     && verdict.connectors.is_empty()
                     && !is_starting(&verdict) => {}
             Ok((verdict, json)) => {
@@ -211,7 +211,7 @@ fn unreachable(failure: &Failure, files: Option<&ConnectorFiles>) -> Failure {
 }
 
 pub(super) async fn fetch(process: &Process) -> Result<(Verdict, Value), Failure> {
-    fetch_from(&process.url, process).await
+    fetch_from(process.url(), process).await
 }
 
 async fn fetch_from(url: &str, process: &Process) -> Result<(Verdict, Value), Failure> {
