@@ -14,7 +14,7 @@ use crate::common::error::Failure;
 use crate::common::log::note;
 use crate::common::text::escape_line;
 use crate::observability::{SnapshotPhase, TableSnapshot};
-use crate::outbound::http_client::{HttpClient, HttpOptions, encode_component};
+use crate::outbound::http_client::{HttpClient, encode_component};
 use crate::worker::http::snapshot_bodies::{Listing, OldKeysRequest, Selection};
 
 /// A request for snapshots. A key is the text of each of its columns.
@@ -180,11 +180,7 @@ impl ConnectorApi {
         route: &str,
         body: Bytes,
     ) -> Result<Answer, Failure> {
-        let client = HttpClient::new(HttpOptions {
-            timeout,
-            max_response_bytes: 64 << 20,
-            ..HttpOptions::default()
-        })?;
+        let client = HttpClient::for_walpost(timeout)?;
         let name = encode_component(&self.connector);
         let request = request_to(
             &self.url,

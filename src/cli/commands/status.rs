@@ -19,7 +19,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::url::{split_credentials, split_scheme};
 use crate::config::EditedFile;
 use crate::observability::Severity;
-use crate::outbound::http_client::{HttpClient, HttpOptions, encode_component};
+use crate::outbound::http_client::{HttpClient, encode_component};
 use crate::worker::verdict::{ConnectorVerdict, ProblemNote, Verdict};
 
 /// The exit code if something waits for a person, as for a failed `verify`.
@@ -215,11 +215,7 @@ pub(super) async fn fetch(process: &Process) -> Result<(Verdict, Value), Failure
 }
 
 async fn fetch_from(url: &str, process: &Process) -> Result<(Verdict, Value), Failure> {
-    let client = HttpClient::new(HttpOptions {
-        timeout: Duration::from_secs(10),
-        max_response_bytes: 64 << 20,
-        ..HttpOptions::default()
-    })?;
+    let client = HttpClient::for_walpost(Duration::from_secs(10))?;
     let response = client.send(request(url, &process.connectors)?).await;
     let response = match response {
         Ok(response) => response,

@@ -116,6 +116,15 @@ impl fmt::Debug for HttpClient {
 }
 
 impl HttpClient {
+    /// A client for a running walpost, whose /status and /metrics can be large.
+    pub(crate) fn for_walpost(timeout: Duration) -> Result<Self, Failure> {
+        Self::new(HttpOptions {
+            timeout,
+            max_response_bytes: 64 << 20,
+            ..HttpOptions::default()
+        })
+    }
+
     pub(crate) fn new(options: HttpOptions) -> Result<Self, Failure> {
         let proxies = match &options.proxy {
             Proxy::Direct => Matcher::builder().build_lossy(),

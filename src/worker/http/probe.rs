@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::{Request, StatusCode};
 
 use crate::common::error::Failure;
-use crate::outbound::http_client::{HttpClient, HttpOptions};
+use crate::outbound::http_client::HttpClient;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -31,12 +31,7 @@ pub(crate) fn probe(url: &str) -> Result<(), Failure> {
 }
 
 fn check(request: Request<Bytes>) -> Result<(), Failure> {
-    let client = HttpClient::new(HttpOptions {
-        timeout: TIMEOUT,
-        // The URL may be that of /status or /metrics.
-        max_response_bytes: 64 << 20,
-        ..HttpOptions::default()
-    })?;
+    let client = HttpClient::for_walpost(TIMEOUT)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
