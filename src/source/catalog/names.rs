@@ -1,10 +1,11 @@
 //! The names of all schemas, tables and columns of the database.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
-use super::{Catalog, Table, oid_array};
+use super::{Catalog, FROM, oid_array};
 use crate::common::error::Failure;
 use crate::common::table::{Oid, TableName};
+use crate::config::TableFilter;
 
 const ATTEMPT: &str = "list the names of all tables";
 
@@ -36,7 +37,8 @@ impl Catalog<'_> {
         let schemas = self.rows(ATTEMPT, SCHEMAS).await?;
         let tables = self.all_tables_with_foreign().await?;
         let mut columns = if with_columns {
-            self.column_names(&tables).await?
+            let oids: Vec<Oid> = tables.iter().map(|table| table.oid).collect();
+            self.column_names(&oids).await?
         } else {
             HashMap::new()
         };
@@ -49,19 +51,42 @@ impl Catalog<'_> {
         })
     }
 
+    /// The tables that are no partitions. This reads far less than a listing, because the stream waits for it at each
+    /// new table.
+    pub(crate) async fn names_without_partitions(
+        self,
+    ) -> Result<BTreeMap<TableName, Oid>, Failure> {
+        if let Some(listing) = self.listing {
+            return Ok(listing
+                .tables
+                .iter()
+                .filter(|table| table.ancestors.is_empty())
+                .map(|table| (table.name.clone(), table.oid))
+                .collect());
+        }
+        let sql = format!(
+            "SELECT json_build_array(n.nspname, c.relname), c.oid {FROM} AND NOT c.relispartition"
+        );
+        let rows: Vec<(TableName, Oid)> = self.rows(ATTEMPT, &sql).await?;
+        Ok(rows
+            .into_iter()
+            .filter(|(name, _)| !TableFilter::is_repack_table(name))
+            .collect())
+    }
+
     /// The columns of these tables, by OID.
     pub(crate) async fn column_names(
         self,
-        tables: &[Table],
+        oids: &[Oid],
     ) -> Result<HashMap<Oid, Vec<String>>, Failure> {
         let mut names = HashMap::new();
         let mut unlisted = Vec::new();
-        for table in tables {
-            if let Some(listed) = self.listed_table(table.oid) {
+        for &oid in oids {
+            if let Some(listed) = self.listed_table(oid) {
                 let columns = listed.columns.iter().map(|column| column.name.clone());
-                names.insert(table.oid, Vec::from_iter(columns));
+                names.insert(oid, columns.collect());
             } else {
-                unlisted.push(table.oid);
+                unlisted.push(oid);
             }
         }
         let sql = format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::common::error::Failure;
 use crate::common::hash::fnv1a;
-use crate::common::table::TableName;
+use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::source::catalog::Catalog;
 
@@ -28,12 +28,13 @@ pub(super) async fn read_excluded_columns(
     {
         return Ok(excluded);
     }
-    let mut tables = catalog.all_tables_with_foreign().await?;
-    tables.retain(|table| table.ancestors.is_empty() && filter.excludes(&table.name));
-    let columns = catalog.column_names(&tables).await?;
-    for table in tables {
-        if let Some(names) = columns.get(&table.oid).filter(|names| !names.is_empty()) {
-            excluded.insert(hash_of_columns(names.iter()), table.name);
+    let mut tables = catalog.names_without_partitions().await?;
+    tables.retain(|name, _| filter.excludes(name));
+    let oids: Vec<Oid> = tables.values().copied().collect();
+    let columns = catalog.column_names(&oids).await?;
+    for (name, oid) in tables {
+        if let Some(names) = columns.get(&oid).filter(|names| !names.is_empty()) {
+            excluded.insert(hash_of_columns(names.iter()), name);
         }
     }
     Ok(excluded)
