@@ -7,7 +7,7 @@
 
 use super::search::NameSearch;
 use crate::common::json_string::escaped_len_max;
-use crate::records::json::{self, Node};
+use crate::records::json::Node;
 use crate::records::problem::RowProblem;
 use crate::records::schema::{Field, Kind, Schema};
 
@@ -93,6 +93,7 @@ mod tests {
     use super::*;
     use crate::config::EmptyMembers;
     use crate::records::expand::Inference;
+    use crate::records::json;
 
     fn bytes_of_nulls(text: &str) -> usize {
         let (node, _) = json::parse_checked(text).unwrap();
