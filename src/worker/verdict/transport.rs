@@ -14,5 +14,8 @@ pub(super) fn note(observation: &str) -> Problem {
             "producer.override.transport",
             "auto",
         ))
-        .with_caveat("To keep librdkafka without this note, set the property to librdkafka.")
+        .with_caveat(
+            "If the worker forbids overrides, set producer.transport in the worker's file instead. \
+             To keep librdkafka without this note, set the property to librdkafka.",
+        )
 }
