@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::cli::commands::{RecoverRequest, Target, VerifyRequest};
 use crate::config::LoadRequest;
+use crate::verify::outbox::Target;
 use clap::Args;
 
 use super::{ListenerOptions, OneFile, OutputFormat, moment};
@@ -50,29 +50,19 @@ pub(crate) struct Recover {
     pub(crate) file: OneFile,
     /// Report what would be published, and change nothing.
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Also compare the rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago. If
     /// the stored offset does not record the delivered rows, compare only those since this time.
     #[arg(long, value_name = "TIME", value_parser = moment)]
-    since: Option<i64>,
+    pub(crate) since: Option<i64>,
     /// Proceed although rows may have been deleted, and publish rows that Kafka may once have had.
     ///
     /// Undelivered logical messages and events of deleted rows are lost, unless the slot can still deliver them.
     #[arg(long)]
-    force: bool,
+    pub(crate) force: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
     pub(crate) format: OutputFormat,
-}
-
-impl Recover {
-    pub(crate) fn request(&self) -> RecoverRequest {
-        RecoverRequest {
-            dry_run: self.dry_run,
-            since_ms: self.since,
-            force: self.force,
-        }
-    }
 }
 
 #[derive(Debug, Args)]
@@ -92,7 +82,7 @@ pub(crate) struct Verify {
     pub(crate) repair: bool,
     /// Also repair the outbox events of a key whose order is unknown, unless their topic is compacted.
     #[arg(long, requires = "repair")]
-    force: bool,
+    pub(crate) force: bool,
     /// Output format.
     #[arg(long, default_value = "text")]
     pub(crate) format: OutputFormat,
@@ -134,12 +124,9 @@ impl VerifyChanges {
 }
 
 impl Verify {
-    pub(crate) fn request(&self) -> VerifyRequest {
-        VerifyRequest {
-            since_ms: (!self.all).then_some(self.since),
-            repair: self.repair,
-            force: self.force,
-        }
+    /// `None` compares all rows.
+    pub(crate) fn since_ms(&self) -> Option<i64> {
+        (!self.all).then_some(self.since)
     }
 }
 

@@ -223,29 +223,16 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             })
         }),
         Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
-            let request = options.request();
-            let format = options.format;
-            answer(&block_on(commands::delivery::recover(
-                &loaded.config,
-                request,
-                format,
-            ))?)
+            let text = block_on(commands::delivery::recover(&loaded.config, &options))?;
+            answer(&text)
         }),
         Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
             let (text, code) = block_on(verify(&loaded.config, &options))?;
             answer(&text).map(|()| code)
         }),
         Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
-            let target = options.target();
-            let format = options.format;
-            answer(&block_on(commands::locate::locate(
-                &loaded.config,
-                &options.files,
-                &options.listener,
-                &target,
-                format,
-                options.show_values,
-            ))?)
+            let text = block_on(commands::locate::locate(&loaded.config, &options))?;
+            answer(&text)
         }),
         Command::Resend(options) => with(load(&options.file.request())?, |loaded| {
             let ids = options.ids();
@@ -302,7 +289,7 @@ async fn verify(config: &Config, options: &Verify) -> Result<(String, u8), Failu
             0,
         ))
     } else if is_outbox {
-        commands::delivery::verify(config, options.request(), changes.url.as_deref(), format).await
+        commands::delivery::verify(config, options).await
     } else {
         commands::verify_changes::verify(config, changes, options.repair, format).await
     }

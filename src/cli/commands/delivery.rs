@@ -8,6 +8,7 @@ use crate::admin;
 use crate::admin::verify::Verified;
 use crate::admin::verify::findings::{Conclusion, Findings};
 use crate::cli::OutputFormat;
+use crate::cli::delivery::{Recover, Verify};
 use crate::common::diagnostic::{Diagnostic, Layout, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::text::{and_more, counted, rfc3339};
@@ -24,42 +25,16 @@ const SHOWN_UNKNOWN_IDS: usize = 3;
 /// The most ids in a list of a JSON result.
 const LISTED_IDS: usize = 1_000;
 
-/// The options of `walpost recover`.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RecoverRequest {
-    /// Change nothing.
-    pub(crate) dry_run: bool,
-    /// Also compare the rows since this time, in milliseconds since the epoch.
-    pub(crate) since_ms: Option<i64>,
-    /// Proceed without evidence.
-    pub(crate) force: bool,
-}
-
-/// The options of `walpost verify`.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct VerifyRequest {
-    /// Compare the rows since this time, in milliseconds since the epoch; `None` compares all.
-    pub(crate) since_ms: Option<i64>,
-    /// Publish the missing events.
-    pub(crate) repair: bool,
-    /// Also publish those whose order is unknown.
-    pub(crate) force: bool,
-}
-
 /// Publishes the rows of a gap that Kafka lacks, and returns what to print.
 ///
 /// # Errors
 /// `Gap` without evidence that this closes the gap; `Config` if the connector is running.
-pub(crate) async fn recover(
-    config: &Config,
-    request: RecoverRequest,
-    format: OutputFormat,
-) -> Result<String, Failure> {
+pub(crate) async fn recover(config: &Config, request: &Recover) -> Result<String, Failure> {
     let options = RecoverOptions {
-        since_ms: request.since_ms,
+        since_ms: request.since,
         force: request.force,
     };
-    let since = request.since_ms.map(rfc3339);
+    let since = request.since.map(rfc3339);
     let again = |force: bool| {
         let mut words = vec!["recover"];
         words.extend(since.iter().flat_map(|time| ["--since", time]));
@@ -110,7 +85,7 @@ pub(crate) async fn recover(
     if let Some(slot) = &recovered.previous_slot {
         advice.diagnostic(crate::start::slot_owner::left_behind(slot));
     }
-    if format == OutputFormat::Json {
+    if request.format == OutputFormat::Json {
         let more = json!({
             "cause": cause, "dry_run": request.dry_run, "removed_rows": report.removed_rows,
             "since": since, "slot": slot, "tables": tables_json(&recovered.tables),
@@ -158,14 +133,10 @@ pub(crate) async fn recover(
 ///
 /// # Errors
 /// The comparison or the repair failed.
-pub(crate) async fn verify(
-    config: &Config,
-    request: VerifyRequest,
-    url: Option<&str>,
-    format: OutputFormat,
-) -> Result<(String, u8), Failure> {
+pub(crate) async fn verify(config: &Config, request: &Verify) -> Result<(String, u8), Failure> {
+    let url = request.changes.url.as_deref();
     let verified =
-        admin::verify::verify(config, request.since_ms, request.repair, request.force).await?;
+        admin::verify::verify(config, request.since_ms(), request.repair, request.force).await?;
     let Verified {
         report,
         slot,
@@ -189,7 +160,7 @@ pub(crate) async fn verify(
     } else {
         0
     };
-    let since = request.since_ms.map(rfc3339);
+    let since = request.since_ms().map(rfc3339);
     let state = slot_state(slot.fate, slot.is_active);
     let mut advice = Printout::default();
     if request.repair && (report.unordered > 0 || !conflicts.overwriting.is_empty()) {
@@ -199,7 +170,7 @@ pub(crate) async fn verify(
         advice.step(step);
     }
     advise_on_warning(config, &warning, &verified, &mut advice);
-    if format == OutputFormat::Json {
+    if request.format == OutputFormat::Json {
         let listed = |ids: &[String]| json!(ids[..ids.len().min(LISTED_IDS)]);
         let mut more = json!({
             "repaired": repaired, "verdict": conclusion.label(), "since": since, "slot": state,
@@ -250,12 +221,12 @@ pub(crate) async fn verify(
 }
 
 /// The command that follows from a comparison. It covers the same period.
-fn next_step(config: &Config, verified: &Verified, request: VerifyRequest) -> Option<Step> {
+fn next_step(config: &Config, verified: &Verified, request: &Verify) -> Option<Step> {
     let findings = Findings::of(verified);
     if findings.has_gap {
         return Some(command(config, "To close the gap", &["recover"]));
     }
-    let since = request.since_ms.map(rfc3339);
+    let since = request.since_ms().map(rfc3339);
     let mut words = match &since {
         Some(time) => vec!["verify", "--since", time],
         None => vec!["verify", "--all"],

@@ -1,7 +1,6 @@
 //! `walpost locate`: its result as text or JSON.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
 
 use rdkafka::Message as _;
 use rdkafka::message::{Headers as _, OwnedMessage};
@@ -12,30 +11,24 @@ use crate::admin::locate::Located;
 use crate::admin::locate::advice::{Conditions, advice, undelivered_caveat};
 use crate::admin::verify::SlotUse;
 use crate::avro::Side;
-use crate::cli::{ListenerOptions, OutputFormat};
+use crate::cli::OutputFormat;
+use crate::cli::delivery::Locate;
 use crate::common::diagnostic::{Diagnostic, Layout};
 use crate::common::error::Failure;
 use crate::common::text::{line, rfc3339};
 use crate::config::{Config, Connector, printable};
 use crate::dry_run::display;
 use crate::registry::Reader;
-use crate::verify::outbox::Target;
 
-/// Finds the events of `target` in a source and its sinks, and returns what to print.
+/// Finds the named events in a source and its sinks, and returns what to print.
 ///
 /// # Errors
 /// The configuration does not have exactly one source, or a server cannot be read.
-pub(crate) async fn locate(
-    config: &Config,
-    files: &[PathBuf],
-    listener: &ListenerOptions,
-    target: &Target,
-    format: OutputFormat,
-    show_values: bool,
-) -> Result<String, Failure> {
-    let query = target.clone().into();
+pub(crate) async fn locate(config: &Config, options: &Locate) -> Result<String, Failure> {
+    let format = options.format;
+    let query = options.target().into();
     let events = crate::admin::locate::locate(config, &query, SlotUse::IfIdle).await?;
-    let conditions = ask_processes(config, files, listener).await;
+    let conditions = ask_processes(config, options).await;
     if events.is_empty() && format != OutputFormat::Json {
         let mut text = "no row, record or dead-letter record has this key\n".to_owned();
         if let Some(caveat) = undelivered_caveat(config, &conditions) {
@@ -43,7 +36,7 @@ pub(crate) async fn locate(
         }
         return Ok(text);
     }
-    let mut contents = show_values.then(|| Contents::new(config));
+    let mut contents = options.show_values.then(|| Contents::new(config));
     let mut entries = Vec::new();
     for located in &events {
         let mut records = Vec::new();
@@ -68,14 +61,11 @@ pub(crate) async fn locate(
 }
 
 /// Asks the process of each file about all connectors. Without a running process, the advice is only less specific.
-async fn ask_processes(
-    config: &Config,
-    files: &[PathBuf],
-    listener: &ListenerOptions,
-) -> Conditions {
+async fn ask_processes(config: &Config, options: &Locate) -> Conditions {
+    let listener = &options.listener;
     let mut conditions = Conditions::new();
     let mut asked = HashSet::new();
-    for file in files {
+    for file in &options.files {
         if let Ok(mut process) = process::for_one_connector(&file.to_string_lossy(), listener).await
             && asked.insert(process.url().to_owned())
         {

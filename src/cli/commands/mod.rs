@@ -23,7 +23,5 @@ pub(crate) mod warning;
 mod worker_url;
 
 pub(crate) use crate::admin::dlq::LetterFilter;
-pub(crate) use crate::verify::outbox::Target;
-pub(crate) use delivery::{RecoverRequest, VerifyRequest};
 pub(crate) use dlq::user_of_shell;
 pub(crate) use offsets::OffsetArgument;
