@@ -192,52 +192,48 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 loaded.notices.iter().for_each(Notice::log);
                 block_on(commands::offsets::show_offset(&loaded.config))
             }),
-            Offsets::Set { file, offsets } => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::offsets::set_offsets(
-                    &loaded.config,
-                    offsets,
-                ))?)
+            Offsets::Set { file, offsets } => with(load(&file.request())?, |config| {
+                let text = block_on(commands::offsets::set_offsets(config, offsets))?;
+                answer(&text)
             }),
-            Offsets::Reset { file, dry_run } => with(load(&file.request())?, |loaded| {
+            Offsets::Reset { file, dry_run } => with(load(&file.request())?, |config| {
                 answer(&if dry_run {
-                    block_on(commands::offsets::preview_reset(&loaded.config))?
+                    block_on(commands::offsets::preview_reset(config))?
                 } else {
-                    block_on(commands::offsets::reset_offset(&loaded.config))?
+                    block_on(commands::offsets::reset_offset(config))?
                 })
             }),
-            Offsets::Adopt { file, from } => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::offsets::adopt_offsets(
-                    &loaded.config,
-                    &from,
-                ))?)
+            Offsets::Adopt { file, from } => with(load(&file.request())?, |config| {
+                let text = block_on(commands::offsets::adopt_offsets(config, &from))?;
+                answer(&text)
             }),
         },
-        Command::Preview(options) => with(load(&options.file.request())?, |loaded| {
-            block_on(preview(&loaded.config, &options.request()))
+        Command::Preview(options) => with(load(&options.file.request())?, |config| {
+            block_on(preview(config, &options.request()))
         }),
-        Command::Shadow(options) => with(load(&options.file.request())?, |loaded| {
+        Command::Shadow(options) => with(load(&options.file.request())?, |config| {
             block_on(async {
                 let stop = CancellationToken::new();
                 stop_on_signals(&stop)?;
-                dry_run::shadow::shadow(&loaded.config, &options.request(), &stop, answer).await
+                dry_run::shadow::shadow(config, &options.request(), &stop, answer).await
             })
         }),
-        Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
-            let text = block_on(commands::delivery::recover(&loaded.config, &options))?;
+        Command::Recover(options) => with(load(&options.file.request())?, |config| {
+            let text = block_on(commands::delivery::recover(config, &options))?;
             answer(&text)
         }),
-        Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
-            let (text, code) = block_on(verify(&loaded.config, &options))?;
+        Command::Verify(options) => with(load(&options.file.request())?, |config| {
+            let (text, code) = block_on(verify(config, &options))?;
             answer(&text).map(|()| code)
         }),
-        Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
-            let text = block_on(commands::locate::locate(&loaded.config, &options))?;
+        Command::Locate(options) => with(load_processes(&options.request())?, |config| {
+            let text = block_on(commands::locate::locate(config, &options))?;
             answer(&text)
         }),
-        Command::Resend(options) => with(load(&options.file.request())?, |loaded| {
+        Command::Resend(options) => with(load(&options.file.request())?, |config| {
             let ids = options.ids();
             let format = options.format;
-            let (text, code) = block_on(commands::resend::resend(&loaded.config, &ids, format))?;
+            let (text, code) = block_on(commands::resend::resend(config, &ids, format))?;
             answer(&text).map(|()| code)
         }),
         Command::Dlq { action } => dead_letters(action),
@@ -246,8 +242,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             format,
             worker,
             files,
-        } => with(load(&super::request(worker, files))?, |loaded| {
-            let config = &loaded.config;
+        } => with(load(&super::request(worker, files))?, |config| {
             let request = which.into();
             block_on(commands::reconcile::reconcile(
                 config, &request, format, answer,
@@ -311,33 +306,22 @@ fn dead_letters(action: Dlq) -> Result<u8, Failure> {
             which,
             all,
             format,
-        } => with(load(&file.request())?, |loaded| {
-            let config = &loaded.config;
+        } => with(load(&file.request())?, |config| {
             let which = which.into();
             block_on(commands::dlq::list_letters(
                 config, &which, all, format, answer,
             ))
         }),
-        Dlq::Show { file, which } => with(load(&file.request())?, |loaded| {
-            block_on(commands::dlq::show_letters(
-                &loaded.config,
-                &which.into(),
-                answer,
-            ))
+        Dlq::Show { file, which } => with(load(&file.request())?, |config| {
+            block_on(commands::dlq::show_letters(config, &which.into(), answer))
         }),
-        Dlq::Replay { file, which, .. } => with(load(&file.request())?, |loaded| {
-            answer(&block_on(commands::dlq::replay_letters(
-                &loaded.config,
-                &which.into(),
-                &commands::user_of_shell(),
-            ))?)
+        Dlq::Replay { file, which, .. } => with(load(&file.request())?, |config| {
+            let text = block_on(commands::dlq::replay_letters(config, &which.into()))?;
+            answer(&text)
         }),
-        Dlq::Discard { file, which, .. } => with(load(&file.request())?, |loaded| {
-            answer(&block_on(commands::dlq::discard_letters(
-                &loaded.config,
-                &which.into(),
-                &commands::user_of_shell(),
-            ))?)
+        Dlq::Discard { file, which, .. } => with(load(&file.request())?, |config| {
+            let text = block_on(commands::dlq::discard_letters(config, &which.into()))?;
+            answer(&text)
         }),
     }
 }
@@ -452,7 +436,7 @@ fn load_processes(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>,
 /// Tells what there is to tell of a configuration, and goes on if it is valid.
 fn with<T: Into<Ended>>(
     loaded: Result<Loaded, Vec<Problem>>,
-    go_on: impl FnOnce(Loaded) -> Result<T, Failure>,
+    go_on: impl FnOnce(&Config) -> Result<T, Failure>,
 ) -> Result<u8, Failure> {
     match loaded {
         Ok(loaded) => {
@@ -460,7 +444,7 @@ fn with<T: Into<Ended>>(
             for notice in &loaded.notices {
                 notice.log();
             }
-            go_on(loaded).map(|ended| ended.into().0)
+            go_on(&loaded.config).map(|ended| ended.into().0)
         }
         Err(problems) => Ok(reject(&problems)),
     }

@@ -46,7 +46,7 @@ pub(crate) async fn show_letters(
 }
 
 /// Publishes or applies pending records with the current configuration, and releases aggregates that
-/// have none left. `by` names the user in the audit topic.
+/// have none left.
 ///
 /// # Errors
 /// `Poison` when a record is rejected again. `Config` when none matches, an earlier record of the aggregate
@@ -54,28 +54,27 @@ pub(crate) async fn show_letters(
 pub(crate) async fn replay_letters(
     config: &Config,
     filter: &LetterFilter,
-    by: &str,
 ) -> Result<String, Failure> {
-    let settled = Queue::of(config)?.replay(&filter.into(), by).await?;
+    let by = user_of_shell();
+    let settled = Queue::of(config)?.replay(&filter.into(), &by).await?;
     Ok(wrapped(&settled.to_string()))
 }
 
-/// Discards pending records, and releases aggregates that have none left. `by` names the user in the
-/// audit topic.
+/// Discards pending records, and releases aggregates that have none left.
 ///
 /// # Errors
 /// `Config` when none matches.
 pub(crate) async fn discard_letters(
     config: &Config,
     filter: &LetterFilter,
-    by: &str,
 ) -> Result<String, Failure> {
-    let settled = Queue::of(config)?.discard(&filter.into(), by).await?;
+    let by = user_of_shell();
+    let settled = Queue::of(config)?.discard(&filter.into(), &by).await?;
     Ok(wrapped(&settled.to_string()))
 }
 
 /// Who uses the command line, for the audit topic.
-pub(crate) fn user_of_shell() -> String {
+fn user_of_shell() -> String {
     let user = std::env::var("USER").unwrap_or_else(|_| "unknown".to_owned());
     format!("walpost dlq, user {user}")
 }

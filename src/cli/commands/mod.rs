@@ -23,5 +23,4 @@ pub(crate) mod warning;
 mod worker_url;
 
 pub(crate) use crate::admin::dlq::LetterFilter;
-pub(crate) use dlq::user_of_shell;
 pub(crate) use offsets::OffsetArgument;
