@@ -64,16 +64,12 @@ pub(super) struct ConnectorApi {
 }
 
 impl ConnectorApi {
-    pub(super) fn new(url: &str, connector: &str) -> Self {
+    pub(super) fn new(url: &str, connector: &str, hint: Option<String>) -> Self {
         Self {
             url: url.to_owned(),
             connector: connector.to_owned(),
-            hint: None,
+            hint,
         }
-    }
-
-    pub(super) fn with_hint(self, hint: Option<String>) -> Self {
-        Self { hint, ..self }
     }
 
     pub(super) fn connector(&self) -> &str {

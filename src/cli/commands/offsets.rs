@@ -186,10 +186,7 @@ pub(crate) async fn reset_offset(config: &Config) -> Result<String, Failure> {
 
 /// An argument of `offsets set`: a source's LSN, or a sink's `TOPIC[:PARTITION]=OFFSET`.
 #[derive(Debug, Clone)]
-pub(crate) struct OffsetArgument(Argument);
-
-#[derive(Debug, Clone)]
-enum Argument {
+pub(crate) enum OffsetArgument {
     Lsn(Lsn),
     Partition(sink::NewOffset),
 }
@@ -218,8 +215,8 @@ impl FromStr for OffsetArgument {
             })
         };
         match text.parse() {
-            Ok(lsn) => Ok(Self(Argument::Lsn(lsn))),
-            Err(_) => of_sink().map(|offset| Self(Argument::Partition(offset))).ok_or(
+            Ok(lsn) => Ok(Self::Lsn(lsn)),
+            Err(_) => of_sink().map(Self::Partition).ok_or(
                 "expected an LSN such as 16/B374D848, or TOPIC[:PARTITION]=OFFSET with a number, \
                  earliest or latest",
             ),
@@ -235,14 +232,14 @@ pub(crate) async fn set_offsets(
     config: &Config,
     arguments: Vec<OffsetArgument>,
 ) -> Result<String, Failure> {
-    if let [OffsetArgument(Argument::Lsn(lsn))] = arguments[..] {
+    if let [OffsetArgument::Lsn(lsn)] = arguments[..] {
         return set_offset(config, lsn).await;
     }
     let offsets: Option<Vec<_>> = arguments
         .into_iter()
-        .map(|argument| match argument.0 {
-            Argument::Partition(offset) => Some(offset),
-            Argument::Lsn(_) => None,
+        .map(|argument| match argument {
+            OffsetArgument::Partition(offset) => Some(offset),
+            OffsetArgument::Lsn(_) => None,
         })
         .collect();
     match (config.single()?, offsets) {
@@ -277,7 +274,13 @@ async fn set_sink_offsets(
 /// # Errors
 /// The connector is not a sink, or a server cannot be reached.
 pub(crate) async fn preview_reset(config: &Config) -> Result<String, Failure> {
-    sink::reset_offsets(single_sink(config, "--dry-run")?, true).await
+    match config.single()? {
+        Connector::Sink(sink) => sink::reset_offsets(sink, true).await,
+        other => Err(Failure::config(format!(
+            "{}: --dry-run is for sinks only",
+            other.origin()
+        ))),
+    }
 }
 
 /// Gives a renamed sink the offsets and inbox rows of its old name, or a source its offset.
@@ -315,16 +318,6 @@ pub(crate) async fn adopt_offsets(config: &Config, from: &str) -> Result<String,
         }
         Connector::Sink(sink) => sink::adopt_offsets(sink, from).await,
         other => Err(no_offsets(other)),
-    }
-}
-
-fn single_sink<'c>(config: &'c Config, feature: &str) -> Result<&'c SinkConnector, Failure> {
-    match config.single()? {
-        Connector::Sink(sink) => Ok(sink),
-        other => Err(Failure::config(format!(
-            "{}: {feature} is for sinks only",
-            other.origin()
-        ))),
     }
 }
 

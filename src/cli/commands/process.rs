@@ -125,7 +125,7 @@ impl Process {
     /// The routes of the one connector that the argument `word` selects.
     pub(super) fn api(&self, word: &str) -> Result<ConnectorApi, Failure> {
         match &self.connectors[..] {
-            [name] => Ok(ConnectorApi::new(self.url(), name).with_hint(self.hint.clone())),
+            [name] => Ok(ConnectorApi::new(self.url(), name, self.hint.clone())),
             names => Err(Failure::config(format!(
                 "{word} has several connectors; give one of their names instead: {}",
                 names.join(", ")
@@ -194,13 +194,6 @@ pub(crate) fn for_status(
             ..Process::at(word.clone())
         })
     }
-}
-
-pub(super) async fn for_snapshot(
-    word: &str,
-    options: &ListenerOptions,
-) -> Result<ConnectorApi, Failure> {
-    for_one_connector(word, options).await?.api(word)
 }
 
 /// The process that runs the connector whose file or name is `word`.

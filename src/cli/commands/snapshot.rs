@@ -57,7 +57,8 @@ impl Outcome {
 }
 
 pub(crate) async fn snapshot(options: &Snapshot) -> Result<Report, Failure> {
-    let api = process::for_snapshot(&options.connector, &options.listener).await?;
+    let process = process::for_one_connector(&options.connector, &options.listener).await?;
+    let api = process.api(&options.connector)?;
     let outcome = match &options.keys {
         Some(path) => snapshot_keys(&api, options, path).await?,
         None if options.stop || !options.tables.is_empty() => request(&api, options).await?,

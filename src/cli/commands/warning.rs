@@ -71,10 +71,8 @@ pub(super) fn running_connector(
     url: Option<&str>,
 ) -> Result<ConnectorApi, Failure> {
     let url = worker_url::or_listener(url, &config.worker)?;
-    Ok(ConnectorApi::new(
-        &url,
-        &config.single_source("verify")?.name,
-    ))
+    let name = &config.single_source("verify")?.name;
+    Ok(ConnectorApi::new(&url, name, None))
 }
 
 pub(super) fn with_url_hint(failure: Failure) -> Failure {

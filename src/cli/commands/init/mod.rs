@@ -215,7 +215,7 @@ async fn init_outbox(
     }
 
     let mut type_column = table.columns.event_type.as_deref();
-    if let Some(column) = type_column.take_if(|_| stream.is_foreign || relay.no_marker()) {
+    if let Some(column) = type_column.take_if(|_| stream.is_foreign || relay.no_marker) {
         let summary =
             format!("column {column} is not sent, because walpost replaces another publisher");
         dialogue.note(Diagnostic::new(summary).step(Step::setting(

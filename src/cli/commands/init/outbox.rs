@@ -73,7 +73,7 @@ pub(super) async fn find(
     let is_alone = routed.len() == 1;
     let routed = routed.into_iter().find(|table| table.label() == label);
     if let Some(table) = routed.filter(|_| !is_described) {
-        let is_unmarked = markers.is_empty() || relay.no_marker();
+        let is_unmarked = markers.is_empty() || relay.no_marker;
         if is_unmarked || survey::has_other_reader(session, request, &table, &own).await? {
             if !is_unmarked {
                 dialogue.warn(
@@ -83,7 +83,7 @@ pub(super) async fn find(
                     .detail("If a polling relay reads it, give --sent-column."),
                 );
             }
-            if markers.is_empty() && !relay.no_marker() {
+            if markers.is_empty() && !relay.no_marker {
                 let possible = polled::possible_markers(session, &label).await?;
                 if !possible.is_empty() {
                     dialogue.warn(

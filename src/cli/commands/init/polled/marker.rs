@@ -148,18 +148,15 @@ pub(super) async fn find<'t>(
     options: &RelayOptions,
     questions: &mut Questions<'_>,
 ) -> Result<Option<Marker<'t>>, Failure> {
-    let chosen = match options {
-        RelayOptions {
-            no_marker: true, ..
-        } => Some(Choice::Other(Marker::None)),
-        RelayOptions {
-            delete_sent: true, ..
-        } => Some(Choice::Other(Marker::Delete)),
-        _ if options.sent_column.is_empty() => choose(session, table, questions).await?,
-        _ => Some(named(
-            table,
-            options.sent_column.iter().map(String::as_str),
-        )?),
+    let chosen = if options.no_marker {
+        Some(Choice::Other(Marker::None))
+    } else if options.delete_sent {
+        Some(Choice::Other(Marker::Delete))
+    } else if options.sent_column.is_empty() {
+        choose(session, table, questions).await?
+    } else {
+        let given = options.sent_column.iter().map(String::as_str);
+        Some(named(table, given)?)
     };
     let columns = match chosen {
         None => return Ok(None),

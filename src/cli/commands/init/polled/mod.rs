@@ -82,7 +82,7 @@ pub(super) struct RelayOptions {
     delete_sent: bool,
     /// Leave sent rows unchanged, and publish every existing row.
     #[arg(long, conflicts_with_all = ["sent_column", "sent_value", "unsent_value", "delete_sent"])]
-    no_marker: bool,
+    pub(super) no_marker: bool,
     /// Columns that order the unsent rows in the snapshot.
     #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
     order_by: Vec<String>,
@@ -115,10 +115,6 @@ impl RelayOptions {
 
     pub(super) fn partitioner(&self) -> Option<KeyPartitioner> {
         self.partitioner.as_deref().and_then(KeyPartitioner::named)
-    }
-
-    pub(super) fn no_marker(&self) -> bool {
-        self.no_marker
     }
 }
 
