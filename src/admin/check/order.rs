@@ -8,6 +8,7 @@ use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::postgres::Session;
 use crate::source::ComparedTable;
+use crate::source::catalog::oid_array;
 use crate::verify::outbox::sample_versions;
 
 pub(crate) async fn check_recovery_order(
@@ -76,11 +77,10 @@ async fn lack_of_commit_timestamps(
     session: &Session,
     table: &ComparedTable,
 ) -> Result<Option<&'static str>, Failure> {
-    let oids: Vec<String> = table.member_oids().map(|oid| oid.to_string()).collect();
+    let oids = oid_array(table.member_oids());
     let sql = format!(
         "SELECT current_setting('track_commit_timestamp')::boolean, \
-         EXISTS (SELECT FROM unnest('{{{}}}'::oid[]) part WHERE pg_stat_get_tuples_updated(part) > 0)",
-        oids.join(",")
+         EXISTS (SELECT FROM unnest({oids}) part WHERE pg_stat_get_tuples_updated(part) > 0)"
     );
     let (is_tracked, has_updates): (bool, bool) =
         session.row("read track_commit_timestamp", &sql).await?;

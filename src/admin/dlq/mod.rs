@@ -22,7 +22,7 @@ pub(crate) use turn::EarlierLetters;
 use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
-use crate::common::text::rfc3339_millis;
+use crate::common::text::{counted, rfc3339_millis};
 use crate::config::{Config, Connector, DeadLetters, SinkConnector, Worker};
 use crate::deadletter::{Action, DiscardedLetters, LetterId, Log};
 use crate::mark::mark_published;
@@ -353,8 +353,5 @@ pub(crate) fn none() -> Failure {
 }
 
 fn letters(count: usize) -> String {
-    match count {
-        1 => "1 dead letter".to_owned(),
-        count => format!("{count} dead letters"),
-    }
+    counted(count, "dead letter", "dead letters")
 }

@@ -24,6 +24,7 @@ use super::replay_counter::ReplayCounter;
 use super::source::write_checkpoint;
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
+use crate::common::text::counted;
 use crate::config::{Connector, Definition, Worker};
 use crate::deadletter::{Action, LetterCheckpoint, LetterPlaces, Log, loss_warning};
 use crate::kafka::{Anchors, TopicChange};
@@ -284,14 +285,13 @@ impl Counter {
     }
 
     fn report_loss(&self, lost: u64) {
-        let records = if lost == 1 {
-            "record is"
-        } else {
-            "records are"
-        };
+        let records = counted(
+            lost,
+            "pending dead-letter record is",
+            "pending dead-letter records are",
+        );
         let warning = loss_warning(format!(
-            "{lost} pending dead-letter {records} lost: the topic was deleted, or retention or a \
-             truncation removed records"
+            "{records} lost: the topic was deleted, or retention or a truncation removed records"
         ));
         warn!(
             LogCode::DeadLettersLost,

@@ -204,10 +204,7 @@ pub(super) static CHANGED_DEFAULTS: &[ChangedDefault] = &[
     ChangedDefault {
         now: "an outbox recovers by itself after a lost slot",
         before: "stops",
-        changed_in: Some(Release {
-            major: 0,
-            minor: 11,
-        }),
+        changed_in: V0_11,
         lines: Lines::OfConnector(&[("offset.gap.strategy", "stop")]),
         cases: |facts| {
             let recovers = facts.connector.recovery.recovers_gaps();

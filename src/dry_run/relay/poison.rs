@@ -2,6 +2,7 @@
 
 use super::compare::{Comparison, Likeness};
 use crate::common::text::counted;
+use crate::dry_run::poison_reason;
 use crate::records::{Poison, PoisonCause};
 
 #[derive(Debug, Default)]
@@ -20,14 +21,12 @@ impl PoisonRows {
         let Some(example) = self.sent.first().or(self.unsent.first()) else {
             return;
         };
-        let column = example.column.as_ref().map(|it| format!("column {it:?}: "));
         let remedy = example.remedy.as_ref();
         let remedy = remedy.map(|step| format!(". {} {}", step.instruction, step.text));
         comparison.remarks.push(format!(
-            "walpost cannot publish {} of the latest rows: {}{}{}",
+            "walpost cannot publish {} of the latest rows: {}{}",
             self.sent.len() + self.unsent.len(),
-            column.unwrap_or_default(),
-            example.reason,
+            poison_reason(example),
             remedy.unwrap_or_default()
         ));
         // No option of `init` permits a NULL payload, so the file is written for the operator to add that line.

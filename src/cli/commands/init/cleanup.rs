@@ -403,12 +403,9 @@ impl Cleanup {
         } else {
             format!("CALL {}('{age}')", self.facts.recipe_procedure())
         };
-        let mut steps = Vec::new();
-        let mut instruction =
+        let instruction =
             "For pg_cron, an administrator first runs this in the database that has the extension";
-        for grant in self.pg_cron_grants() {
-            steps.push(Step::sql(std::mem::take(&mut instruction), grant));
-        }
+        let mut steps = Step::statements(instruction, self.pg_cron_grants());
         steps.push(Step::sql(
             format!(
                 "With pg_cron, run this as role {:?} in the database that has the extension",

@@ -204,7 +204,7 @@ fn unless(value: &str, usual: &str) -> Option<String> {
     (value != usual).then(|| value.to_owned())
 }
 
-fn given(pairs: Vec<(&str, Option<String>)>) -> Pairs {
+pub(super) fn given(pairs: Vec<(&str, Option<String>)>) -> Pairs {
     let pairs = pairs.into_iter();
     pairs
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))

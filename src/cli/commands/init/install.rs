@@ -160,7 +160,7 @@ impl Plan {
 
     /// The generated statements for the publication, under one `instruction`.
     pub(super) fn publication_steps(&self, instruction: &str) -> Vec<Step> {
-        sql_steps(instruction, &self.statements)
+        Step::statements(instruction, self.statements.clone())
     }
 
     pub(super) fn creates_publication(&self) -> bool {
@@ -190,7 +190,8 @@ impl Plan {
         const INSTRUCTION: &str = "Or install it yourself";
         let is_polled = !self.statements.is_empty() && self.after_creation.is_none();
         if is_polled {
-            return lack.steps(sql_steps(INSTRUCTION, &one_per_line(&self.shown(user))));
+            let statements = one_per_line(&self.shown(user));
+            return lack.steps(Step::statements(INSTRUCTION, statements));
         }
         if self.cleanup && !self.table && !self.sample {
             let url = address(admin, Some(&admin.user));
@@ -400,14 +401,6 @@ impl Plan {
         let wait = LockWait::within_query_timeout(session);
         wait.run(session, ATTEMPT, &sql, &self.tables).await
     }
-}
-
-/// One step for each statement, of which the first has the `instruction`.
-fn sql_steps(mut instruction: &str, statements: &[String]) -> Vec<Step> {
-    statements
-        .iter()
-        .map(|statement| Step::sql(std::mem::take(&mut instruction), statement))
-        .collect()
 }
 
 /// The statements of `sql`, which has no comments. A statement ends at a semicolon that ends an unindented line.

@@ -323,7 +323,10 @@ fn with_options(goal: &str, name: &str, values: &[String]) -> Step {
 }
 
 /// The tables, and those that inherit from them: a publication gets these too.
-async fn with_children(session: &Session, mut tables: Vec<Table>) -> Result<Vec<Table>, Failure> {
+pub(super) async fn with_children(
+    session: &Session,
+    mut tables: Vec<Table>,
+) -> Result<Vec<Table>, Failure> {
     let catalog = Catalog::new(session);
     let named: HashSet<Oid> = tables.iter().map(|table| table.oid).collect();
     let mut children = catalog.all_tables().await?;

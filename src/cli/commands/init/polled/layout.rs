@@ -1,6 +1,6 @@
 //! The role of each column of a polled table, as a summary for the user and as properties.
 
-use super::super::files::Pairs;
+use super::super::files::{self, Pairs};
 use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, names};
 use super::columns::{self, Topic};
@@ -331,7 +331,7 @@ impl<'t> Layout<'t> {
         };
         let select = format!("SELECT * FROM {}{filter}{order}", self.table.sql);
         let text = |text: &str| Some(text.to_owned());
-        let pairs = [
+        let pairs = vec![
             (
                 "transforms.outbox.route.topic.replacement",
                 Some(self.topic.with("${routedByValue}")),
@@ -366,11 +366,8 @@ impl<'t> Layout<'t> {
             ),
             ("mark.sent.statement", statement),
         ];
-        let given = pairs
-            .into_iter()
-            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let computed = self.table.computed.iter();
         let computed = computed.map(|it| (it.property.clone(), it.template.clone()));
-        computed.chain(given).collect()
+        computed.chain(files::given(pairs)).collect()
     }
 }

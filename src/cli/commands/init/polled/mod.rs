@@ -33,9 +33,9 @@ use self::layout::Layout;
 use self::questions::Questions;
 use super::dialogue::Dialogue;
 use super::files::Pairs;
+use super::selection;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::Failure;
-use crate::common::table::Oid;
 use crate::common::text::counted;
 use crate::dry_run::relay::RelayRows;
 use crate::kafka::KeyPartitioner;
@@ -160,23 +160,12 @@ impl Polled {
 
 /// The table `label` and those that inherit from it.
 async fn with_children(session: &Session, label: &str) -> Result<Vec<Table>, Failure> {
-    let catalog = Catalog::new(session);
-    let Some(parent) = catalog.table_named(label).await? else {
-        return Ok(Vec::new());
-    };
-    let mut tables = Vec::new();
-    if parent.has_children {
-        let children: Vec<Oid> = catalog
-            .all_tables()
-            .await?
-            .iter()
-            .filter(|table| table.parents.contains(&parent.oid))
-            .map(|table| table.oid)
-            .collect();
-        tables = catalog.tables(&children).await?;
+    match Catalog::new(session).table_named(label).await? {
+        Some(parent) if parent.has_children => {
+            selection::with_children(session, vec![parent]).await
+        }
+        found => Ok(found.into_iter().collect()),
     }
-    tables.push(parent);
-    Ok(tables)
 }
 
 /// The columns of a table that suggest a polling relay.

@@ -224,16 +224,18 @@ impl<'t> Status<'t> {
         }
     }
 
+    fn has(&self, text: &str) -> bool {
+        self.values
+            .iter()
+            .any(|value| value.text.as_deref() == Some(text))
+    }
+
     /// Rejects a value that the column cannot have.
     fn accepted(&self, option: &str, text: &str) -> Result<String, Failure> {
         let spelled = |value: &&Value| value.shown().eq_ignore_ascii_case(text);
-        let is_known = self
-            .values
-            .iter()
-            .any(|it| it.text.as_deref() == Some(text));
         let misspelled = self.closed || self.values.iter().any(|it| spelled(&it));
         let is_number = self.column.kind != Kind::Integer || text.parse::<i64>().is_ok();
-        if is_known || (!misspelled && is_number) {
+        if self.has(text) || (!misspelled && is_number) {
             Ok(text.to_owned())
         } else {
             Err(Failure::config(format!(
@@ -354,11 +356,7 @@ impl<'t> Status<'t> {
     }
 
     fn warn_if_unknown(&self, text: &str, questions: &mut Questions<'_>) {
-        if self
-            .values
-            .iter()
-            .all(|it| it.text.as_deref() != Some(text))
-        {
+        if !self.has(text) {
             questions.warn(format!(
                 "{text:?} is not a known value of {}{}; give values without quotes, separated by commas",
                 self.column.name,
