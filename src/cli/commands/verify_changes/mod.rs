@@ -53,17 +53,15 @@ pub(crate) async fn verify(
             .await
             .map_err(with_url_hint)?;
     }
-    let mut report = comparison.compare(&selection).await?;
-    let found = output::Findings::of(&report);
-    let mut marks = Marks::before(&comparison, connector);
-    if let Err(failure) = verify_any_compared(&report) {
-        let outcome = Outcome {
-            found,
-            repaired: None,
-            report,
-            warning: Warning::None,
-            marks,
-        };
+    let report = comparison.compare(&selection).await?;
+    let mut outcome = Outcome {
+        found: output::Findings::of(&report),
+        repaired: None,
+        report,
+        warning: Warning::None,
+        marks: Marks::before(&comparison, connector),
+    };
+    if let Err(failure) = verify_any_compared(&outcome.report) {
         // The status advises this command, so it must lead to one that clears the marks.
         let advice = Advice {
             outcome: &outcome,
@@ -80,35 +78,28 @@ pub(crate) async fn verify(
         let text = Layout::stdout().diagnostic(&label, &failure.diagnostic()) + &remedy.text;
         return Ok((text, failure.class().exit_code()));
     }
-    let mut repaired = None;
     if repairs {
-        repaired = Some(repair::repair(&api()?, &comparison, &mut report, options).await?);
+        let repaired = repair::repair(&api()?, &comparison, &mut outcome.report, options).await?;
+        outcome.repaired = Some(repaired);
     }
-    let result = marks::result(&report, options, repairs);
+    let result = marks::result(&outcome.report, options, repairs);
     let sent = match api() {
         Ok(api) if comparison.has_same_tables => marks::send(&api, &result).await,
         Ok(_) => Err(Failure::config(OTHER_LISTS)),
         Err(failure) => Err(failure),
     };
     match sent {
-        Ok(tables) => marks.tables = tables,
-        Err(failure) => marks.failure = Some(failure),
+        Ok(tables) => outcome.marks.tables = tables,
+        Err(failure) => outcome.marks.failure = Some(failure),
     }
-    let is_proven = report.verdict() == Verdict::Verified && options.tables.is_empty();
-    let warning = match &comparison.mark {
+    let is_proven = outcome.report.verdict() == Verdict::Verified && options.tables.is_empty();
+    outcome.warning = match &comparison.mark {
         None => Warning::None,
         Some(_) if !comparison.has_same_tables => {
             Warning::Stays(Some(Failure::config(OTHER_LISTS)))
         }
         Some(id) if is_proven => Warning::clear(config, url, id).await,
         Some(_) => Warning::Stays(None),
-    };
-    let outcome = Outcome {
-        found,
-        repaired,
-        report,
-        warning,
-        marks,
     };
     let advice = Advice {
         outcome: &outcome,

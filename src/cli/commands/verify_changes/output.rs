@@ -128,32 +128,26 @@ fn table_text(name: &str, table: &TableReport) -> String {
 }
 
 fn table_json(name: &str, table: &TableReport) -> Value {
-    let mut json = Map::from_iter([
-        ("table".to_owned(), json!(name)),
-        ("topic".to_owned(), json!(table.topic)),
-        (
-            "refused".to_owned(),
-            json!(
-                table
-                    .refusal
-                    .as_ref()
-                    .map(|refusal| refusal.message.to_string())
-            ),
-        ),
-        ("lost_start".to_owned(), json!(table.has_lost_start)),
-        ("old_keys".to_owned(), json!(table.old_key_count())),
-    ]);
-    json.extend(counts(|state| table.count(|it| it == state)));
+    let mut json = json!({
+        "table": name,
+        "topic": table.topic,
+        "refused": table.refusal.as_ref().map(|refusal| refusal.message.to_string()),
+        "lost_start": table.has_lost_start,
+        "old_keys": table.old_key_count(),
+    });
+    for state in KeyStatus::ALL {
+        json[state.label()] = json!(table.count(|it| it == state));
+    }
     for state in [KeyStatus::Stale, KeyStatus::Incomplete] {
         let columns = table.columns.iter().filter(|((of, _), _)| *of == state);
         let columns = BTreeMap::from_iter(columns.map(|((_, column), count)| (column, count)));
-        json.insert(format!("{}_columns", state.label()), json!(columns));
+        json[format!("{}_columns", state.label())] = json!(columns);
     }
     for state in LISTED {
         let keys = table.keys.get(&state).cloned().unwrap_or_default();
-        json.insert(format!("{}_keys", state.label()), json!(keys));
+        json[format!("{}_keys", state.label())] = json!(keys);
     }
-    Value::Object(json)
+    json
 }
 
 impl Outcome {
