@@ -71,56 +71,52 @@ impl Findings {
     /// The conclusion, and a sentence that also has the lesser findings.
     pub(crate) fn conclusion(&self) -> (Conclusion, String) {
         let mut found = Vec::new();
-        let mut add = |applies: bool, conclusion, text: &str| {
-            found.extend(applies.then(|| (conclusion, text.to_owned())));
-        };
-        let is_proven_missing = self.missing > 0;
-        let overwritten = counted(
-            self.overwriting,
-            "repaired event has overwritten a newer record of its key",
-            "repaired events have overwritten a newer record of their key",
-        );
-        add(self.overwriting > 0, Conclusion::Overwritten, &overwritten);
-        add(self.has_gap, Conclusion::Gap, "the slot has a gap");
-        let lacking = self.missing.saturating_sub(self.repaired);
-        let missing = counted(lacking, "event is", "events are") + " missing from Kafka";
-        add(lacking > 0, Conclusion::Missing, &missing);
-        let repaired = counted(self.repaired, "missing event was", "missing events were");
-        add(
-            self.repaired > 0,
-            Conclusion::Repaired,
-            &(repaired + " published"),
-        );
-        let is_empty = self.verified == 0 && !is_proven_missing;
-        add(
-            is_empty,
-            Conclusion::NothingVerified,
-            "nothing was verified",
-        );
-        let has_no_rows = is_empty && self.unverified == 0;
-        add(
-            has_no_rows,
-            Conclusion::NothingVerified,
-            "the period has no rows",
-        );
-        let unverified = counted(self.unverified, "row is", "rows are")
-            + " pending or unknown, and so not verified";
-        add(self.unverified > 0, Conclusion::PartlyVerified, &unverified);
-        let is_complete = !is_empty && !is_proven_missing && !self.has_gap;
-        let complete = match self.unverified {
-            0 => "no event is missing",
-            _ => "no other event is missing",
-        };
-        add(is_complete, Conclusion::Verified, complete);
-        let letters =
-            counted(self.dead_lettered, "event is", "events are") + " in the dead-letter queue";
-        add(self.dead_lettered > 0, Conclusion::Verified, &letters);
+        if self.overwriting > 0 {
+            let text = counted(
+                self.overwriting,
+                "repaired event has overwritten a newer record of its key",
+                "repaired events have overwritten a newer record of their key",
+            );
+            found.push((Conclusion::Overwritten, text));
+        }
+        if self.has_gap {
+            found.push((Conclusion::Gap, "the slot has a gap".to_owned()));
+        }
+        if self.missing > self.repaired {
+            let events = counted(self.missing - self.repaired, "event is", "events are");
+            found.push((Conclusion::Missing, events + " missing from Kafka"));
+        }
+        if self.repaired > 0 {
+            let events = counted(self.repaired, "missing event was", "missing events were");
+            found.push((Conclusion::Repaired, events + " published"));
+        }
+        if self.verified == 0 && self.missing == 0 {
+            let text = match self.unverified {
+                0 => "nothing was verified; the period has no rows",
+                _ => "nothing was verified",
+            };
+            found.push((Conclusion::NothingVerified, text.to_owned()));
+        }
+        if self.unverified > 0 {
+            let rows = counted(self.unverified, "row is", "rows are");
+            let text = rows + " pending or unknown, and so not verified";
+            found.push((Conclusion::PartlyVerified, text));
+        }
+        if self.verified > 0 && self.missing == 0 && !self.has_gap {
+            let text = match self.unverified {
+                0 => "no event is missing",
+                _ => "no other event is missing",
+            };
+            found.push((Conclusion::Verified, text.to_owned()));
+        }
+        if self.dead_lettered > 0 {
+            let events = counted(self.dead_lettered, "event is", "events are");
+            found.push((Conclusion::Verified, events + " in the dead-letter queue"));
+        }
         let (conclusions, texts): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        let worst = conclusions.first().copied();
         (
-            conclusions
-                .first()
-                .copied()
-                .unwrap_or(Conclusion::NothingVerified),
+            worst.unwrap_or(Conclusion::NothingVerified),
             texts.join("; "),
         )
     }
