@@ -50,7 +50,7 @@ pub(super) fn read_model() -> String {
 }
 
 /// What is to be installed, in this order.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Plan {
     table: bool,
     publication: Option<String>,
@@ -141,20 +141,16 @@ impl Plan {
         )];
         statements.extend_from_slice(after_creation);
         Self {
-            table: false,
             publication: (!stream.published && rights.can_publish)
                 .then(|| stream.publication.clone()),
             role: rights.can_create_role.then(|| rights.role.clone()),
             is_reused: rights.is_reused,
             replication_grant: rights.replication_grant.clone(),
-            sample: false,
-            owner: None,
-            cleanup: false,
             statements,
             after_creation: Some(after_creation.to_vec()),
-            marking: None,
             schemas,
             tables,
+            ..Self::default()
         }
     }
 

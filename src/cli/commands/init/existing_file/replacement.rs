@@ -32,19 +32,22 @@ pub(crate) async fn check_new_file(
     session: &Session,
     database: &Database,
 ) -> Result<Option<Diagnostic>, Failure> {
-    refuse_renaming(request, new.path, new.name, session, database).await?;
-    look_for_earlier_file(request, new, session, database).await
+    let admin = Access {
+        session: session.clone(),
+        database: database.clone(),
+    };
+    refuse_renaming(request, new.path, new.name, &admin).await?;
+    look_for_earlier_file(request, new, &admin).await
 }
 
-/// Fails if the file at `path` has a connector for the database of `session`, and not under the `new_name`.
+/// Fails if the file at `path` has a connector for the database of `admin`, and not under the `new_name`.
 async fn refuse_renaming(
     request: &InitRequest,
     path: &Path,
     new_name: &str,
-    session: &Session,
-    database: &Database,
+    admin: &Access,
 ) -> Result<(), Failure> {
-    let old = read_connector(request, path, session, database).await?;
+    let old = read_connector(request, path, admin).await?;
     let Some(old) = old.filter(|old| old.name != new_name) else {
         return Ok(());
     };
@@ -57,7 +60,7 @@ async fn refuse_renaming(
     .detail(format!(
         "For a second connector, give --output another name. If you no longer want the old one, delete {file} first."
     ))
-    .step(add_a_table(request, path, database))
+    .step(add_a_table(request, path, &admin.database))
     .see(ADD_A_TABLE))
 }
 
@@ -68,15 +71,14 @@ async fn refuse_renaming(
 async fn look_for_earlier_file(
     request: &InitRequest,
     new: NewFile<'_>,
-    session: &Session,
-    database: &Database,
+    admin: &Access,
 ) -> Result<Option<Diagnostic>, Failure> {
     if new.path.exists() {
         return Ok(None);
     }
     for name in new.earlier_names {
         let path = new.path.with_file_name(format!("{name}.json"));
-        let Some(old) = read_connector(request, &path, session, database).await? else {
+        let Some(old) = read_connector(request, &path, admin).await? else {
             continue;
         };
         if old.name == new.name || old.has_change_events != new.has_change_events {
@@ -91,7 +93,7 @@ async fn look_for_earlier_file(
             "{:?} as a second connector, with its own slot and offset",
             new.name
         );
-        let step = add_a_table(request, &path, database);
+        let step = add_a_table(request, &path, &admin.database);
         if request.force && request.output.is_none() {
             return Err(Failure::config(format!("nothing was changed: {found}"))
                 .detail(format!("--force would not replace it, but write {second}."))
@@ -120,22 +122,17 @@ struct OldConnector {
     has_change_events: bool,
 }
 
-/// The connector in the file at `path`, if there is one for the database of `session`.
+/// The connector in the file at `path`, if there is one for the database of `admin`.
 async fn read_connector(
     request: &InitRequest,
     path: &Path,
-    session: &Session,
-    database: &Database,
+    admin: &Access,
 ) -> Result<Option<OldConnector>, Failure> {
     if !path.exists() {
         return Ok(None);
     }
     let Ok(old) = ExistingFile::load(request, path).await else {
-        return Ok(written_connector(path, &database.dbname));
-    };
-    let admin = Access {
-        session: session.clone(),
-        database: database.clone(),
+        return Ok(written_connector(path, &admin.database.dbname));
     };
     // An address that does not work from here may be another name of this server.
     if let Comparison::Other = admin.compare(&old.source.database).await? {
