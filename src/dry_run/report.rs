@@ -156,23 +156,15 @@ impl Report {
                 text += &line(&format!("{name:<14}{count:>9}{note}"));
             }
         }
-        for (
-            Cause {
-                cause,
-                remedy,
-                steps,
-            },
-            group,
-        ) in &self.groups
-        {
+        for (cause, group) in &self.groups {
             text.push('\n');
-            text += &layout.item(0, cause);
+            text += &layout.item(0, &cause.cause);
             if group.events > 0 {
                 let ids = group.ids.join(", ");
                 text += &layout.item(2, &format!("events   {}, such as {ids}", group.events));
             }
-            text += &layout.item(2, &format!("remedy   {remedy}"));
-            text += &layout.steps(2, steps);
+            text += &layout.item(2, &format!("remedy   {}", cause.remedy));
+            text += &layout.steps(2, &cause.steps);
             if let Some([ours, live]) = &group.example {
                 text += &line(&format!("  live     {live}"));
                 text += &line(&format!("  walpost  {ours}"));
