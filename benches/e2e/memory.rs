@@ -88,11 +88,7 @@ impl Table {
         ));
         scene.sql(&insert(id, 1, rows, "now()"));
         scene.sql("vacuum analyze outbox");
-        let outbox = Outbox {
-            worker: scene.worker(),
-            connector: scene.connector().set("verify.interval.ms", "1000"),
-            scene,
-        };
+        let outbox = Outbox::with(scene.connector().set("verify.interval.ms", "1000"), scene);
         kafka.create_topic(&outbox.topic(), PARTITIONS, &[]);
         Self {
             outbox,
@@ -115,7 +111,7 @@ impl Table {
         let n = self.old_rows + self.new_rows;
         self.outbox.scene.sql(&insert(self.id, n, n, "null"));
         let now = Some(verification::unix_seconds());
-        let mut walpost = self.outbox.spawn();
+        let mut walpost = self.outbox.spawn().allowing_any_warning();
         let mut status = Value::Null;
         wait::until("a verification has finished", LIMIT, || {
             assert!(walpost.is_running(), "walpost ended:\n{}", walpost.log());

@@ -17,6 +17,8 @@ pub(crate) struct Outbox {
     pub(crate) scene: Scene,
     pub(crate) worker: Worker,
     pub(crate) connector: Connector,
+    allowed_codes: Vec<&'static str>,
+    has_faults: bool,
 }
 
 impl Outbox {
@@ -33,11 +35,35 @@ impl Outbox {
     /// `scene` has an empty database.
     pub(crate) fn in_scene(mut scene: Scene, table: &str) -> Self {
         scene.sql(&scene::file(table));
+        Self::with(
+            scene.connector().set("offset.gap.strategy", "recover"),
+            scene,
+        )
+    }
+
+    /// With any connector, and the tables that `scene` has already.
+    pub(crate) fn with(connector: Connector, scene: Scene) -> Self {
         Self {
             worker: scene.worker(),
-            connector: scene.connector().set("offset.gap.strategy", "recover"),
+            connector,
             scene,
+            allowed_codes: Vec::new(),
+            has_faults: false,
         }
+    }
+
+    /// As [`Walpost::allowing_codes`], for each process that it starts from now on.
+    #[must_use]
+    pub(crate) fn allowing_codes(mut self, allowed: &[&'static str]) -> Self {
+        self.allowed_codes.extend_from_slice(allowed);
+        self
+    }
+
+    /// For a test that injects a fault, such as a dropped slot: the processes may log any warning.
+    #[must_use]
+    pub(crate) fn with_faults(mut self) -> Self {
+        self.has_faults = true;
+        self
     }
 
     pub(crate) fn set(mut self, property: &str, value: &str) -> Self {
@@ -61,7 +87,7 @@ impl Outbox {
     }
 
     pub(crate) fn spawn(&self) -> Walpost {
-        Walpost::start(&self.worker, &[&self.connector]).allowing_any_warning()
+        self.announce(Walpost::start(&self.worker, &[&self.connector]))
     }
 
     pub(crate) fn start(&self) -> Walpost {
@@ -72,9 +98,15 @@ impl Outbox {
 
     /// As [`Outbox::spawn`], with pause points.
     pub(crate) fn spawn_with(&self, pauses: &Pauses) -> Walpost {
-        pauses
-            .start(&self.worker, &[&self.connector])
-            .allowing_any_warning()
+        self.announce(pauses.start(&self.worker, &[&self.connector]))
+    }
+
+    fn announce(&self, walpost: Walpost) -> Walpost {
+        if self.has_faults {
+            walpost.allowing_any_warning()
+        } else {
+            walpost.allowing_codes(&self.allowed_codes)
+        }
     }
 
     /// Waits until a running connector has delivered everything.

@@ -106,7 +106,7 @@ fn fill_queue(stage: &Stage, letters: u64) -> (Outbox, Walpost) {
                 jsonb_build_object('n', n, 'note', repeat('an ordinary note, ', 12)), n
          from generate_series(1, {letters}) n"
     ));
-    let mut walpost = outbox.start();
+    let mut walpost = outbox.start().allowing_any_warning();
     wait_gauge(&mut walpost, "walpost_pending_dead_letters", letters);
     (outbox, walpost)
 }

@@ -84,7 +84,7 @@ pub(super) fn repair(stage: &Stage, events: u64) {
 fn stream(stage: &Stage, layout: &TableLayout, events: u64) -> f64 {
     let mut outbox = backlog(stage, layout, events);
     let end = outbox.scene.position();
-    let mut walpost = outbox.spawn();
+    let mut walpost = outbox.spawn().allowing_any_warning();
     let seconds = seconds(|| outbox.scene.wait_confirmed_within(DRAIN_LIMIT, end));
     walpost.stop();
     assert_eq!(records(stage, &outbox.topic()), events);
@@ -103,7 +103,7 @@ fn backlog(stage: &Stage, layout: &TableLayout, events: u64) -> Outbox {
     outbox.scene.sql(layout.sql);
     let topic = outbox.topic();
     stage.scene.kafka.create_topic(&topic, PARTITIONS, &[]);
-    outbox.start().stop();
+    outbox.start().allowing_any_warning().stop();
     let (column, value) = if layout.has_versions {
         (", version", ", n")
     } else {

@@ -67,7 +67,7 @@ pub(super) fn skip_events(stage: &Stage, events: u64) {
         .set("database.password", &placeholder)
         .set("errors.tolerance", "all");
 
-    let mut walpost = outbox.start();
+    let mut walpost = outbox.start().allowing_any_warning();
     let start = walpost.cpu_time();
     walpost.stop();
 
@@ -143,7 +143,7 @@ pub(super) fn create(stage: &Stage) -> Outbox {
         .sql("alter table outbox drop constraint outbox_aggregatetype_check");
     let topic = outbox.topic();
     stage.scene.kafka.create_topic(&topic, PARTITIONS, &[]);
-    outbox.start().stop();
+    outbox.start().allowing_any_warning().stop();
     outbox
 }
 
@@ -162,7 +162,7 @@ fn deliver(outbox: &mut Outbox, aggregate_type: &str, events: RangeInclusive<u64
          end $$"
     ));
     let end = outbox.scene.position();
-    let walpost = outbox.start();
+    let walpost = outbox.start().allowing_any_warning();
     outbox.scene.wait_confirmed_within(DRAIN_LIMIT, end);
     walpost
 }

@@ -7,7 +7,9 @@ use crate::support::{postgres, wait};
 
 #[test]
 fn the_first_step_of_a_stop_is_the_one_that_works() {
-    let mut outbox = Outbox::new("advice").set("offset.gap.strategy", "stop");
+    let mut outbox = Outbox::new("advice")
+        .with_faults()
+        .set("offset.gap.strategy", "stop");
     outbox.deliver(1..=2);
     outbox.scene.drop_slot();
     outbox.scene.sql("truncate outbox");
@@ -54,10 +56,12 @@ fn the_first_step_of_a_stop_is_the_one_that_works() {
 
 #[test]
 fn a_recreated_slot_keeps_the_events_of_deleted_rows() {
-    let mut outbox = Outbox::new("advice").set("offset.gap.strategy", "stop");
+    let mut outbox = Outbox::new("advice")
+        .with_faults()
+        .set("offset.gap.strategy", "stop");
     outbox.deliver(1..=1);
     // Another connector's slot keeps the catalog_xmin of the new slot before the gap.
-    let mut other = Outbox::new("advice");
+    let mut other = Outbox::new("advice").with_faults();
     other.deliver(1..=1);
     outbox.scene.drop_slot();
     outbox.insert([2]);
@@ -93,7 +97,7 @@ fn restored_over(mut outbox: Outbox) -> Outbox {
 #[test]
 fn after_a_restored_dump_the_slot_is_delivered_before_a_recovery_is_forced() {
     for exactly_once in [false, true] {
-        let mut outbox = Outbox::new("advice");
+        let mut outbox = Outbox::new("advice").with_faults();
         outbox.worker = outbox.scene.worker_for(exactly_once);
         let mut outbox = restored_over(outbox);
         let refused = outbox.run(&["recover"]).expect(3).text();
@@ -119,7 +123,7 @@ fn after_a_restored_dump_the_slot_is_delivered_before_a_recovery_is_forced() {
 
 #[test]
 fn a_dump_with_the_last_delivered_row_loses_no_event_that_only_the_slot_has() {
-    let mut outbox = Outbox::new("advice");
+    let mut outbox = Outbox::new("advice").with_faults();
     outbox.deliver(1..=1);
     let (postgres, name) = (outbox.scene.postgres.clone(), outbox.scene.name.clone());
     let dump = postgres.dump(&name);
@@ -142,7 +146,7 @@ fn a_dump_with_the_last_delivered_row_loses_no_event_that_only_the_slot_has() {
 
 #[test]
 fn a_refused_recovery_without_an_offset_advises_a_start() {
-    let mut outbox = Outbox::new("advice");
+    let mut outbox = Outbox::new("advice").allowing_codes(&["existing_rows_unverified"]);
     outbox.scene.create_slot();
     outbox.insert([1]);
     outbox.scene.sql("delete from outbox");
@@ -159,7 +163,7 @@ fn a_refused_recovery_without_an_offset_advises_a_start() {
 
 #[test]
 fn another_slot_name_leads_back_to_the_slot_that_exists() {
-    let mut outbox = Outbox::new("advice");
+    let mut outbox = Outbox::new("advice").with_faults();
     outbox.deliver(1..=1);
     let old = outbox.scene.name.clone();
     outbox = outbox.set("slot.name", &format!("{old}_2"));
@@ -184,7 +188,7 @@ fn another_slot_name_leads_back_to_the_slot_that_exists() {
 
 #[test]
 fn a_previous_slot_that_another_connector_uses_is_not_advised() {
-    let mut outbox = Outbox::new("advice");
+    let mut outbox = Outbox::new("advice").with_faults();
     let owner = outbox.connector.clone();
     let copy = owner.clone().named("copy");
     outbox.connector = copy.clone();

@@ -18,7 +18,11 @@ fn check_and_a_start_agree_on_a_hidden_column_that_was_renamed_during_a_stop() {
     scene.sql("alter table item rename ssn to tax_id; update item set note = 'b'");
     let cause = "column public.item.tax_id";
     check(&scene).expect(0).says(&[cause]);
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost.again().allowing_codes(&[
+        "column_undecided",
+        "name_unmatched",
+        "rows_changed_without_events",
+    ]);
     walpost.wait_complaint(&["column_undecided", cause]);
     walpost.wait_streaming();
     walpost.stop();

@@ -48,7 +48,9 @@ fn send(walpost: &mut Walpost, method: &str, path: &str, body: &str) {
 #[test]
 fn the_advised_recovery_publishes_a_skipped_transaction_and_leaves_the_rest_to_the_slot() {
     for exactly_once in [false, true] {
-        let mut outbox = Outbox::new("skipped").set("offset.gap.strategy", "stop");
+        let mut outbox = Outbox::new("skipped")
+            .with_faults()
+            .set("offset.gap.strategy", "stop");
         outbox.worker = outbox.scene.worker_for(exactly_once);
         let limit = [("max.message.bytes", "2000")];
         outbox.scene.kafka.create_topic(&outbox.topic(), 1, &limit);
@@ -91,7 +93,7 @@ fn the_advised_recovery_publishes_a_skipped_transaction_and_leaves_the_rest_to_t
 
 #[test]
 fn the_advised_recovery_publishes_old_skipped_events_but_no_expired_ones() {
-    let mut outbox = Outbox::new("skipped");
+    let mut outbox = Outbox::new("skipped").with_faults();
     // One transaction, which the offset knows as delivered even if no sample follows it.
     outbox.deliver(1..=3);
     outbox.expire();
@@ -109,7 +111,9 @@ fn the_advised_recovery_publishes_old_skipped_events_but_no_expired_ones() {
 
 #[test]
 fn the_warning_outlasts_restarts_until_a_recovery_has_compared_all_rows() {
-    let mut outbox = Outbox::new("skipped").set("snapshot.mode", "no_data");
+    let mut outbox = Outbox::new("skipped")
+        .with_faults()
+        .set("snapshot.mode", "no_data");
     // As in Debezium's table, no column dates a row.
     outbox.scene.sql("alter table outbox drop created_at");
     outbox.deliver(1..=1);
@@ -166,7 +170,7 @@ fn the_warning_outlasts_restarts_until_a_recovery_has_compared_all_rows() {
 
 #[test]
 fn only_a_dismissal_clears_the_warning_if_the_skipped_rows_are_gone() {
-    let mut outbox = Outbox::new("skipped");
+    let mut outbox = Outbox::new("skipped").with_faults();
     outbox.deliver(1..=1);
     outbox.lose(2..=3);
     outbox.scene.sql("delete from outbox where version < 3");

@@ -5,7 +5,9 @@ use crate::support::registry::Registry;
 
 #[test]
 fn every_row_of_an_unregistered_schema_is_compared() {
-    let mut outbox = Outbox::new("avro_recover").set("errors.tolerance", "all");
+    let mut outbox = Outbox::new("avro_recover")
+        .with_faults()
+        .set("errors.tolerance", "all");
     outbox.deliver(1..=3);
     outbox.connector = outbox.connector.confluent_avro(Registry::shared().port);
     assert_eq!(counts(&outbox.json(&["verify"], 0)), "published 3");

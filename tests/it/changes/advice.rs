@@ -15,7 +15,7 @@ fn check(scene: &Scene, connector: &Connector) -> Finished {
 }
 
 fn spawn(scene: &Scene, connector: &Connector) -> Walpost {
-    Walpost::start(&scene.worker(), &[connector]).allowing_any_warning()
+    Walpost::start(&scene.worker(), &[connector])
 }
 
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
@@ -60,7 +60,8 @@ fn no_message_advises_a_full_identity_beside_a_column_list() {
     assert!(!checked.text().contains(FULL), "{checked:#?}");
 
     scene.sql("alter table orders alter weights drop not null");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost =
+        start(&scene, &connector).allowing_codes(&["toast_value_omitted", "value_replaced"]);
     walpost.wait_complaint(&["published as null"]);
     walpost.wait_complaint(&["updates of public.orders omit", COLUMN_LIST]);
     assert!(!walpost.log().contains(FULL), "{}", walpost.log());
@@ -158,14 +159,17 @@ fn a_default_that_fills_existing_rows_is_logged_once() {
         .set("column.exclude.list", "public.orders.hidden")
         .set("column.rule.absent.list", "public.orders.hidden")
         .set("column.rule.mismatch.accept.list", "public[.]orders[.].*");
-    start(&scene, &connector).stop();
+    start(&scene, &connector)
+        .allowing_codes(&["name_unmatched"])
+        .stop();
     scene.sql(
         "alter table orders add constant int default 7, add hidden int default 7, add later int;
          alter table orders alter later set default 7, alter constant drop default;
          alter table parts add shared text default 'x';
          alter table items add volatile float8 default random(), add plain int",
     );
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector)
+        .allowing_codes(&["name_unmatched", "rows_changed_without_events"]);
     for column in [
         "constant was added to public.orders",
         "shared was added to public.parts",
@@ -181,7 +185,8 @@ fn a_default_that_fills_existing_rows_is_logged_once() {
 
     // Only the offset knows that the others were reported.
     scene.sql("alter table orders add number serial");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector)
+        .allowing_codes(&["name_unmatched", "rows_changed_without_events"]);
     walpost.wait_complaint(&["number was added to public.orders"]);
     walpost.stop();
     assert_eq!(walpost.log().matches(ADDED).count(), 1, "{}", walpost.log());
@@ -247,7 +252,11 @@ fn check_names_a_lost_restriction_and_has_no_statement_that_exposes_the_table() 
         &[&connector],
     )
     .json();
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_withheld",
+    ]);
     for text in [NOT_ADDED, "column public.old.ssn is no longer hidden"] {
         let line = line(&checked, text);
         assert!(line.starts_with("WARN"), "{line}");
@@ -300,7 +309,8 @@ fn every_start_logs_each_warning_of_check_about_records() {
         );
     }
     for _ in 0..2 {
-        let mut walpost = start(&scene, &connector);
+        let mut walpost = start(&scene, &connector)
+            .allowing_codes(&["column_omitted", "replica_identity_not_full"]);
         for warning in &warnings {
             // The log escapes quotes.
             walpost.wait_complaint(&Vec::from_iter(warning.split('"')));

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::status::spawn_snapshot_wait;
 use super::{ORDERS, connector, json, scene, summary, tail, topic};
+use crate::support::codes::POSTGRES_OUTAGE;
 use crate::support::relay::Weather;
 use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, wait};
 
@@ -295,7 +296,8 @@ fn a_conversion_that_outlasts_the_sender_timeout_makes_progress() {
         .set("transforms.unwrap.type", "ExtractNewRecordState")
         .set("transforms.slim.type", "ReplaceField$Value")
         .set("transforms.slim.exclude", "numbers");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(POSTGRES_OUTAGE);
     walpost.wait_streaming();
     scene.sql("insert into orders select 1, 'a', array_agg(n) from generate_series(1, 600000) n");
     walpost.wait_log("until it is restarted");

@@ -12,8 +12,21 @@ const ITEM: &str = "
     create table item_a partition of item for values in (1, 2, 3);
     create table item_b partition of item for values in (4, 5, 6)";
 
+/// What the tests cause by renaming, detaching and dropping tables that have rules.
+const WARNINGS: &[&str] = &[
+    "column_undecided",
+    "key_changed",
+    "name_unmatched",
+    "publication_mismatch",
+    "rows_changed_without_events",
+    "table_partition_unknown",
+    "table_published_late",
+    "table_renamed",
+    "table_withheld",
+];
+
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
-    let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing_codes(WARNINGS);
     walpost.wait_streaming();
     walpost
 }
@@ -218,7 +231,7 @@ fn citext_is_masked_and_a_rule_without_effect_is_named() {
         .set("column.mask.with.3.chars", "public.item.(card|extra|note)")
         .set("column.truncate.to.2.chars", "public.item.note")
         .set("column.rule.mismatch.strategy", "warn");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&["column_exposed"]);
     assert_eq!(rows(&scene, "item")[0]["card"], "***");
     let warnings = [
         "public.item.ssn is hidden in the value, but is published in the key",
@@ -273,7 +286,7 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
     let connector = connector
         .set("column.exclude.list", "public.(item|item_b|orders).ssn")
         .set("column.mask.with.3.chars", "public.(item|item_b).card");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&["incremental_snapshot_failed"]);
     tail(&scene, "item_b").at_least(2);
     assert_eq!(rows(&scene, "item_b"), [4, 4].map(masked));
     let url = format!("127.0.0.1:{}", walpost.port());
@@ -360,7 +373,7 @@ fn a_new_slot_and_publication_leave_out_what_has_lost_a_restriction() {
     scene.sql(&format!(
         "drop publication {name}; alter table item rename ssn to tax"
     ));
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
     wait_attention(&mut walpost, "public.filtered has lost its row filter");
     wait_attention(&mut walpost, "column public.item.tax was hidden as ssn");
     scene.sql(

@@ -32,7 +32,11 @@ fn a_table_without_a_listed_column_is_left_out_or_published_whole() {
 
     let files = write_files(&worker, &[&unlisted]);
     let mut follower = Follower::new(files.last().unwrap());
-    let mut walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start_files(files, &[]).allowing_codes(&[
+        "column_rule_mismatch",
+        "column_undecided",
+        "name_unmatched",
+    ]);
     let status = follower.resume(&mut walpost, scene.client());
     assert!(status.is_ok(), "{status:?}\n{}", follower.transcript);
     assert!(follower.problems[0].contains(CAUSE));
@@ -42,14 +46,15 @@ fn a_table_without_a_listed_column_is_left_out_or_published_whole() {
     walpost.stop();
 
     let whole = unlisted.set("column.include.list", WITH_ITEM);
-    let mut walpost = Walpost::start(&worker, &[&whole]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&whole])
+        .allowing_codes(&["column_undecided", "rows_changed_without_events"]);
     let row = json(&tail(&scene, "item").at_least(1)[0].value)["after"].clone();
     assert_eq!(row, json!({"id": 1, "note": "a"}));
     walpost.stop();
 
     // An older file without the list publishes nothing that the list has left out.
     let older = whole.without("column.include.list");
-    let mut walpost = Walpost::start(&worker, &[&older]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&older]).allowing_codes(&["column_undecided"]);
     walpost.wait_complaint(&["column_undecided", "is no longer hidden"]);
     scene.sql("insert into orders values (2, 'c')");
     let row = json(&tail(&scene, "orders").complete().last().unwrap().value)["after"].clone();

@@ -120,7 +120,7 @@ fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
     )
     .expect(0)
     .says(&["excludes the columns public.orders.password_digest"]);
-    let mut walpost = start(&scene).allowing_any_warning();
+    let mut walpost = start(&scene);
     scene.sql("select pg_logical_emit_message(true, 'another tool', 'x')");
     scene.sql(&insert(2));
     let mut tail = scene.follow(&[&format!("{}.changes.public.orders", scene.name)]);

@@ -96,7 +96,7 @@ fn the_pasted_options_and_settings_work_with_any_name() {
     options.extend(pasted(&done, "--publish-column"));
     init_with(&scene, &options).expect(0);
     scene.sql("update users set token_count = 3");
-    let mut walpost = start(&scene).allowing_any_warning();
+    let mut walpost = start(&scene).allowing_codes(&["rows_changed_without_events"]);
     let row = json!({"id": 1, "API key, (old) ${x} ": "a", "token_count": 3});
     assert_eq!(json(&tail.at_least(2)[1].value)["after"], row);
     walpost.stop();
@@ -167,7 +167,7 @@ fn a_later_table_is_added_once_the_file_decides_on_its_credentials() {
 
     set(&scene, ACCEPT_LIST, "public.invites.token");
     prepare(&scene).expect(0);
-    let mut walpost = start(&scene).allowing_any_warning();
+    let mut walpost = start(&scene);
     scene.sql("insert into oauth values (1, 'a')");
     let mut tail = scene.follow(&[&format!("{}.changes.public.oauth", scene.name)]);
     assert_eq!(json(&tail.at_least(1)[0].value)["after"], json!({"id": 1}));
@@ -223,7 +223,7 @@ fn a_topic_that_gets_records_without_a_key_is_not_compacted() {
     walpost.stop();
 
     set(&scene, "skipped.operations", "none");
-    let mut walpost = start(&scene).allowing_any_warning();
+    let mut walpost = start(&scene).allowing_codes(&["rows_changed_without_events"]);
     scene.sql("insert into t_later values (1); truncate t_later");
     scene.follow(&[&topic(&scene, "t_later")]).at_least(2);
     walpost.stop();

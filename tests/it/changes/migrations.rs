@@ -12,7 +12,7 @@ use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 const PREMATURE: &str = "is not visible in the catalog yet";
 
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
-    let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[connector]);
     walpost.wait_streaming();
     walpost
 }
@@ -56,7 +56,9 @@ fn the_columns_of_dropped_types_are_published_and_obey_their_rules() {
     let connector = selecting(&mut scene, &["t"])
         .set("column.mask.with.3.chars", "public.t.masked.*")
         .set("column.exclude.list", "public.t.excluded");
-    start(&scene, &connector).stop();
+    start(&scene, &connector)
+        .allowing_codes(&["column_exposed", "column_undecided"])
+        .stop();
     scene.sql(
         "insert into t values ('sad', '{sad,NULL}', 'b', 'x', 1.5, 7, '{\"a b\"}', 'marker', '{marker}', 'marker')",
     );
@@ -70,7 +72,14 @@ fn the_columns_of_dropped_types_are_published_and_obey_their_rules() {
            drop masked, drop masked_words, drop excluded;
          drop type mood, same_old, _odd; drop domain amount, count, word",
     );
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "column_exposed",
+        "column_undecided",
+        "key_changed",
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_withheld",
+    ]);
     let row = json!({
         "mood": "sad", "moods": ["sad", null], "same": "b", "odd": "x", "amount": "AJY=", "count": 7,
         "words": ["a b"], "masked": "***", "masked_words": "***",
@@ -143,7 +152,16 @@ fn a_replaced_table_keeps_its_key() {
          create table whole (id serial, tenant int, {KEY});
          create table narrowed (id serial primary key, tenant int)"
     ));
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "incremental_snapshot_failed",
+        "key_changed",
+        "name_unmatched",
+        "publication_mismatch",
+        "rows_changed_without_events",
+        "table_partition_unknown",
+        "table_published_late",
+        "table_renamed",
+    ]);
     for table in kept {
         let keys = keys(&scene, table, 4);
         assert_eq!(keys, vec![keys[0].clone(); 4], "{table}");
@@ -172,7 +190,8 @@ fn a_dropped_table_never_gets_a_part_of_another_key() {
          create table whole (uid int, tenant int, primary key (tenant, uid));
          create table indexed (id int primary key, tenant int)",
     );
-    let mut walpost = start(&scene, &connector);
+    let mut walpost =
+        start(&scene, &connector).allowing_codes(&["key_changed", "rows_changed_without_events"]);
     assert_eq!(keys(&scene, "whole", 1), [None]);
     let key = br#"{"id":1,"tenant":2}"#.to_vec();
     assert_eq!(keys(&scene, "indexed", 1), [Some(key)]);
@@ -223,7 +242,7 @@ fn a_migration_is_awaited_until_it_is_visible() {
     let pauses = Pauses::new();
     let mut walpost = pauses
         .start(&scene.worker(), &[&connector])
-        .allowing_any_warning();
+        .allowing_codes(&["rows_changed_without_events"]);
     walpost.wait_streaming();
 
     // A transaction that alters nothing is not awaited.
@@ -257,7 +276,11 @@ fn a_migration_is_awaited_until_it_is_visible() {
 /// The migration is described from the WAL, and the next transaction from the catalog.
 fn assert_described_twice(scene: &mut Scene, end_commit: fn(&mut Scene, JoinHandle<()>)) {
     let connector = selecting(scene, &["t"]).set("value.converter.schemas.enable", "true");
-    let mut walpost = start(scene, &connector);
+    let mut walpost = start(scene, &connector).allowing_codes(&[
+        "replica_awaited",
+        "rows_changed_without_events",
+        "synchronous_standby_matched",
+    ]);
     let walsender = scene.walsender();
     let committing = commit_synchronously(scene, MIGRATION);
     let mut tail = tail(scene, "t");
@@ -313,9 +336,8 @@ fn a_key_that_lacks_a_column_is_rejected_and_later_poison() {
         .set("include.unknown.datatypes", "true")
         .set("message.key.columns", "public.computed:id,n");
     check(&mended).expect(0);
-    let spawn = |scene: &Scene, connector: &Connector| {
-        Walpost::start(&scene.worker(), &[connector]).allowing_any_warning()
-    };
+    let spawn =
+        |scene: &Scene, connector: &Connector| Walpost::start(&scene.worker(), &[connector]);
     spawn(&scene, &connector).expect_exit(2, &["public.typed", "public.computed"]);
     assert_eq!(scene.confirmed(), None);
 

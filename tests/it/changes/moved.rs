@@ -12,7 +12,7 @@ use crate::support::{Connector, Postgres, Scene, Walpost, wait};
 /// Publishes the rows 1 and 2 with `file`.
 fn publish_two_rows(scene: &mut Scene, file: &Connector) {
     scene.sql("insert into orders values (1), (2)");
-    let mut walpost = Walpost::start(&scene.worker(), &[file]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[file]);
     walpost.wait_streaming();
     walpost.stop();
 }
@@ -70,7 +70,8 @@ fn old_keys_are_reported_in_the_new_cluster_until_they_are_deleted() {
     let file = with_schemas(&scene);
     publish_two_rows(&mut scene, &file);
     scene.sql(WIDEN_KEY);
-    let mut walpost = Walpost::start(&scene.worker(), &[&file]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&file])
+        .allowing_codes(&["key_changed", "rows_changed_without_events"]);
     walpost.wait_streaming();
     wait::until("the key has changed", wait::SOON, || {
         walpost.get("/status").body.contains("its key has changed")
@@ -143,6 +144,7 @@ fn the_slot_of_another_database_is_kept_and_repaired() {
 #[test]
 fn an_outbox_that_cannot_be_compared_gets_a_snapshot_in_the_new_cluster() {
     let mut outbox = Outbox::new("moved")
+        .with_faults()
         .set("transforms", "outbox,drop")
         .set(
             "transforms.drop.type",

@@ -115,7 +115,7 @@ fn a_value_that_no_record_replaces_is_kept_and_marked() {
     // The publication has the updates, and a key change is published as an insert.
     scene.sql("update orders set id = id + 10 where id < 3");
     scene.sql(&edit(11, 5));
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     assert_eq!(notes(tail(&scene, "orders").exactly(6)), "5? 2");
     walpost.stop();
 }
@@ -133,7 +133,7 @@ fn a_value_beyond_a_long_backlog_is_marked_and_a_deleted_one_is_replaced() {
     scene.sql("insert into filler select repeat('x', 1 << 20) from generate_series(1, 10)");
     scene.sql(&(edit(1, 5) + "delete from orders where id = 2"));
     let connector = connector.set("publication.autocreate.mode", "disabled");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     assert_eq!(notes(tail(&scene, "orders").exactly(6)), "5? -> 3 5");
     walpost.stop();
 }
@@ -168,7 +168,7 @@ fn unwrapped_rows_end_with_their_values_exactly_once_and_equal_the_table() {
     scene.sql("update orders set id = 4 where id = 3");
     scene.sql(&(edit(1, 5) + &edit(4, 6)));
     let worker = scene.worker_for(true);
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]);
     let position = scene.position();
     scene.wait_confirmed(position);
     assert_eq!(notes(tail(&scene, "orders").complete()), "-> 2 -> -> 5 6");
@@ -305,7 +305,7 @@ fn a_read_names_its_lock_and_ignores_the_time_zone_of_the_initial_statements() {
     let connector = connector(&scene)
         .set("snapshot.mode", "no_data")
         .set("database.initial.statements", "SET TimeZone = 'Asia/Tokyo'");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     scene.sql(&approve(1));
     let mut tail = tail(&scene, "orders");
@@ -348,12 +348,13 @@ fn a_vanished_value_that_no_delete_follows_warns_until_it_is_dismissed() {
     run_files(&["check"], &worker, &[&connector])
         .says(&["its last record lacks", "REPLICA IDENTITY FULL"]);
     scene.sql("update orders set n = 1 where id = 1; delete from orders where id = 1");
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&worker, &[&connector]).allowing_codes(&["toast_value_omitted"]);
     walpost.wait_complaint(&["toast_value_omitted", "public.orders"]);
     assert_eq!(notes(tail(&scene, "orders").exactly(1)), "-");
     walpost.stop();
 
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
     let verdict = walpost.get("/status").json()["verdict"].take();
     assert_eq!(verdict["level"], "attention", "{verdict}");
@@ -391,7 +392,7 @@ fn a_row_that_enters_the_filter_gets_its_values_under_the_column_rules() {
         .set("publication.autocreate.mode", "disabled")
         .set("column.exclude.list", "public.orders.weights")
         .set("column.mask.with.3.chars", "public.orders.secret");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     let mut tail = tail(&scene, "orders");
     let records = tail.exactly(5);
     assert_eq!(summary(records), "c4 u2 u3 d3 -3");
@@ -427,7 +428,7 @@ fn swapped_keys_of_a_partitioned_table_end_with_their_own_values_exactly_once() 
         .set("snapshot.mode", "no_data")
         .set("publication.autocreate.mode", "disabled")
         .set("publish.via.partition.root", "true");
-    let mut walpost = Walpost::start(&scene.worker_for(true), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker_for(true), &[&connector]);
     let mut tail = tail(&scene, "orders");
     let records = tail.exactly(10);
     assert_eq!(summary(records), "u3 d1 -1 c9 d2 -2 c1 d9 -9 c2");
@@ -449,7 +450,8 @@ fn a_column_that_has_taken_the_name_is_not_read_and_a_snapshot_corrects_the_key(
     let connector = connector.without("snapshot.mode");
     scene.sql("update orders set n = 1 where id = 1");
     scene.sql("alter table orders drop note; alter table orders rename secret to note");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(&["rows_changed_without_events", "toast_value_omitted"]);
     walpost.wait_code("toast_value_omitted");
     let mut tail = tail(&scene, "orders");
     let records = tail.at_least(4);
@@ -470,8 +472,7 @@ fn a_role_that_cannot_see_every_row_stops_with_the_grant() {
         .set("publication.autocreate.mode", "disabled");
     scene.sql("create role reader login replication password 'reader'");
     scene.sql("update orders set n = 1 where id = 1");
-    let spawn =
-        |scene: &Scene| Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let spawn = |scene: &Scene| Walpost::start(&scene.worker(), &[&connector]);
     spawn(&scene).expect_exit(2, &["GRANT SELECT ON", "lacks a large value"]);
     scene.sql("grant select on orders to reader; alter table orders enable row level security");
     spawn(&scene).expect_exit(2, &["BYPASSRLS", "walpost reads it from"]);
@@ -494,7 +495,8 @@ fn a_read_waits_until_the_commit_is_visible() {
     scene.sql(ORDERS);
     scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
     let connector = with_backlog(&mut scene);
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing_codes(&["replica_awaited"]);
     walpost.wait_streaming();
     let mut client = scene.connect();
     let commit = "begin; update orders set note = repeat('9', 5000) where id = 1;

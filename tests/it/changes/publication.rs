@@ -419,7 +419,12 @@ fn autoset_makes_no_statement_of_the_application_fail() {
         scene.name
     );
     scene.sql(&slot);
-    let mut walpost = spawn(&scene, &connector).allowing_any_warning();
+    let mut walpost = spawn(&scene, &connector).allowing_codes(&[
+        "existing_rows_unverified",
+        "publication_mismatch",
+        "snapshot_repeated",
+        "table_not_published",
+    ]);
     walpost.wait_complaint(&["not applied to public.listed"]);
     walpost.wait_readiness(503);
     walpost.stop();

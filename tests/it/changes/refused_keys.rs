@@ -12,7 +12,7 @@ const OUTSIDE: &str = "the key of public.orders has columns outside the replica 
 fn spawn(scene: &Scene, connector: &Connector) -> (Walpost, Follower) {
     let files = write_files(&scene.worker(), &[connector]);
     let follower = Follower::new(files.last().unwrap());
-    let walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    let walpost = Walpost::start_files(files, &[]);
     (walpost, follower)
 }
 
@@ -61,6 +61,7 @@ fn the_start_and_check_refuse_a_key_unless_the_file_makes_it_harmless_or_names_i
     assert_eq!(scene.confirmed(), None);
 
     let (mut walpost, mut follower) = spawn(&scene, &named);
+    walpost.allow_codes(&["key_unreliable"]);
     follower.resume(&mut walpost, scene.client()).unwrap();
     assert_eq!(follower.taken.len(), 1, "{}", follower.transcript);
     assert_eq!(
@@ -89,6 +90,7 @@ fn beside_a_column_list_the_steps_keep_the_applications_updates_working() {
         .says(&["name only columns of its present identity"]);
 
     let (mut walpost, mut follower) = spawn(&scene, &connector);
+    walpost.allow_codes(&["key_unreliable"]);
     follower.resume(&mut walpost, scene.client()).unwrap();
     assert_eq!(follower.taken.len(), 2, "{}", follower.transcript);
     for step in &follower.taken {
@@ -161,6 +163,11 @@ fn a_key_that_was_deferrable_unseen_gets_its_live_rows_back_by_a_snapshot() {
     let mut scene = scene("deferred_unseen");
     scene.sql("insert into orders values (1, 'a'), (2, 'b')");
     let (mut walpost, mut follower) = spawn(&scene, &connector(&scene));
+    walpost.allow_codes(&[
+        "key_changed",
+        "key_unreliable",
+        "rows_changed_without_events",
+    ]);
     follow_until_well(&mut scene, &mut walpost, &mut follower);
 
     scene.sql(

@@ -12,7 +12,7 @@ fn check(scene: &Scene, connector: &Connector) -> Finished {
 }
 
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
-    let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[connector]);
     walpost.wait_streaming();
     walpost
 }
@@ -29,7 +29,15 @@ fn after_a_swap_only_the_new_table_writes_to_the_topic() {
     let mut scene = scene("swap");
     let connector = publish_all(&mut scene);
     scene.sql("insert into orders values (1), (2)");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "key_changed",
+        "publication_mismatch",
+        "rows_changed_without_events",
+        "snapshot_repeated",
+        "table_not_published",
+        "table_published_late",
+        "table_renamed",
+    ]);
     scene.sql(
         "create table copy (like orders including all); insert into copy table orders;
          insert into orders values (3); insert into copy values (3);
@@ -43,7 +51,15 @@ fn after_a_swap_only_the_new_table_writes_to_the_topic() {
     check(&scene, &connector).expect(0).warns(&[RENAMED]);
 
     scene.sql("update old set id = 9 where id = 2");
-    let mut walpost = start(&scene, &connector.set("snapshot.mode", "always"));
+    let mut walpost = start(&scene, &connector.set("snapshot.mode", "always")).allowing_codes(&[
+        "key_changed",
+        "publication_mismatch",
+        "rows_changed_without_events",
+        "snapshot_repeated",
+        "table_not_published",
+        "table_published_late",
+        "table_renamed",
+    ]);
     walpost.wait_complaint(&[RENAMED, "continues its topic"]);
     scene.sql("delete from old; insert into orders values (5)");
     assert_eq!(summary(&tail.exactly(13)[8..]), "r1 r2 r3 r4 c5");
@@ -60,7 +76,8 @@ fn a_rename_out_of_the_list_fails_readiness_until_the_list_follows() {
     let listing = |list: &str| connector(&scene).set("table.include.list", list);
     let before = listing("public.orders,public.other");
     let after = listing("public.old,public.other");
-    let mut walpost = start(&scene, &before);
+    let mut walpost =
+        start(&scene, &before).allowing_codes(&["table_not_published", "table_renamed"]);
     scene.sql(
         "insert into orders values (1); alter table orders rename to old;
          insert into old values (2); insert into other values (3)",
@@ -72,7 +89,7 @@ fn a_rename_out_of_the_list_fails_readiness_until_the_list_follows() {
     walpost.wait_readiness(503);
     walpost.stop();
 
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost.again().allowing_codes(&["name_unmatched"]);
     walpost.wait_complaint(&[RENAMED]);
     walpost.wait_log("streaming");
     walpost.wait_readiness(503);
@@ -82,7 +99,7 @@ fn a_rename_out_of_the_list_fails_readiness_until_the_list_follows() {
     let wide = before.set("table.include.list", "public.o[rt].*");
     check(&scene, &wide).expect(0).warns(&[RENAMED]);
 
-    let mut walpost = start(&scene, &after);
+    let mut walpost = start(&scene, &after).allowing_codes(&["rows_changed_without_events"]);
     scene.sql("insert into old values (4)");
     let records = summary(tail(&scene, "old").complete());
     assert!(records.contains("c4"), "{records}");
@@ -109,7 +126,8 @@ fn a_renamed_outbox_is_followed_beside_change_events() {
             "org.apache.kafka.connect.transforms.predicates.TopicNameMatches",
         )
         .set("predicates.routed.pattern", ".*outbox");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost =
+        start(&scene, &connector).allowing_codes(&["table_not_published", "table_renamed"]);
     scene.sql(
         "alter table outbox rename to moved; alter table orders rename to old;
          insert into old values (1); insert into moved values (1, 'a', 'b', 'c')",
@@ -123,7 +141,11 @@ fn a_renamed_outbox_is_followed_beside_change_events() {
 fn a_child_never_writes_to_the_topic_of_its_parent() {
     let mut scene = scene("child");
     let connector = publish_all(&mut scene);
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "publication_mismatch",
+        "table_not_published",
+        "table_published_late",
+    ]);
     scene.sql(
         "create table archive (primary key (id)) inherits (orders); insert into orders values (1);
          insert into archive values (1); delete from archive",
@@ -133,7 +155,7 @@ fn a_child_never_writes_to_the_topic_of_its_parent() {
     run(&["snapshot", name, "--url", &url, "--table", ".*", "--wait"]).expect(0);
     assert_eq!(summary(tail(&scene, "orders").exactly(2)), "c1 r1");
     walpost.stop();
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost.again();
     walpost.expect_exit(2, &["INHERITS", "public.archive"]);
     check(
         &scene,
@@ -155,7 +177,8 @@ fn what_leaves_stale_rows_in_the_topic_is_logged() {
          create table part partition of parts default",
     );
     let connector = connector.set("table.include.list", "public.orders,public.parts");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost =
+        start(&scene, &connector).allowing_codes(&["key_changed", "rows_changed_without_events"]);
     scene.sql("insert into orders values (1, 'a'); truncate orders; truncate orders");
     scene.sql(
         "alter table orders drop constraint orders_pkey, add primary key (id, note);
@@ -166,7 +189,8 @@ fn what_leaves_stale_rows_in_the_topic_is_logged() {
     assert_eq!(truncates, 1);
     walpost.stop();
     scene.sql("drop table part");
-    let mut walpost = start(&scene, &connector);
+    let mut walpost =
+        start(&scene, &connector).allowing_codes(&["key_changed", "rows_changed_without_events"]);
     walpost.wait_complaint(&["a partition of public.parts was dropped or detached"]);
     walpost.stop();
 }
@@ -182,7 +206,8 @@ fn a_truncate_in_a_compacted_topic_names_its_remedy() {
     scene.sql("truncate orders; insert into orders values (1)");
     walpost.expect_exit(4, &["a truncate has no key", "skipped.operations=t"]);
     check(&scene, &connector).says(&["skip it with skipped.operations=t"]);
-    let mut walpost = start(&scene, &connector.set("skipped.operations", "t"));
+    let mut walpost = start(&scene, &connector.set("skipped.operations", "t"))
+        .allowing_codes(&["rows_changed_without_events"]);
     assert_eq!(summary(&tail(&scene, "orders").at_least(1)[..1]), "c1");
     walpost.stop();
 }

@@ -171,7 +171,7 @@ fn an_incremental_initial_snapshot_shows_its_progress_and_a_script_waits_for_it(
     let connector = connector.set("table.include.list", "public.*");
     let mut walpost = pauses
         .start(&scene.worker(), &[&connector])
-        .allowing_any_warning();
+        .allowing_codes(&["rows_changed_without_events"]);
     startup.wait();
     let listing = pauses.at("listing_has_read_names");
     drop(startup);

@@ -12,12 +12,16 @@ use crate::support::{Connector, Scene, Walpost};
 const PROPERTY: &str = "include.unknown.datatypes";
 
 fn spawn(scene: &Scene, connector: &Connector) -> Walpost {
-    Walpost::start(&scene.worker(), &[connector]).allowing_any_warning()
+    Walpost::start(&scene.worker(), &[connector])
 }
 
 /// Runs the connector until its topic has `count` records, and returns the row of the last.
 fn last_row(scene: &Scene, connector: &Connector, count: usize) -> Value {
-    let mut walpost = spawn(scene, connector);
+    let mut walpost = spawn(scene, connector).allowing_codes(&[
+        "column_exposed",
+        "column_omitted",
+        "rows_changed_without_events",
+    ]);
     walpost.wait_streaming();
     let row = json(&tail(scene, "orders").exactly(count)[count - 1].value)["after"].clone();
     walpost.stop();
@@ -38,7 +42,8 @@ fn verify_compares_a_taken_over_table_without_its_omitted_column() {
     last_row(&scene, &unset.clone().set(PROPERTY, "false"), 1);
     store_offset_of_debezium(&mut scene);
     scene.sql("insert into orders values (2)");
-    let mut walpost = spawn(&scene, &unset);
+    let mut walpost =
+        spawn(&scene, &unset).allowing_codes(&["column_omitted", "rows_changed_without_events"]);
     walpost.wait_streaming();
     tail(&scene, "orders").at_least(2);
     run_files(&["verify"], &scene.worker(), &[&unset]).expect(0);
@@ -129,7 +134,11 @@ fn a_takeover_stops_at_a_column_that_only_the_waiting_changes_have() {
 
     let files = write_files(&scene.worker(), &[&unset]);
     let mut follower = Follower::new(files.last().unwrap());
-    let mut walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start_files(files, &[]).allowing_codes(&[
+        "column_omitted",
+        "column_unseen",
+        "name_unmatched",
+    ]);
     let status = follower.resume(&mut walpost, scene.client());
     assert!(status.is_ok(), "{status:?}\n{}", follower.transcript);
     let mut tail = tail(&scene, "orders");

@@ -30,7 +30,11 @@ fn wait_state(walpost: &mut Walpost, path: &str, expected: &str) {
 #[test]
 fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
     let (mut scene, mut neighbour) = (Scene::new("fleet"), Scene::new("fleet"));
-    let mut process = Walpost::start(&connect::worker_topics(&scene), &[]).allowing_any_warning();
+    let mut process = Walpost::start(&connect::worker_topics(&scene), &[]).allowing_codes(&[
+        "config_invalid",
+        "publication_missing",
+        "slot_orphaned",
+    ]);
     let walpost = &mut process;
     walpost.wait_ready();
     for connector in [scene.connector(), neighbour.connector()] {

@@ -61,7 +61,8 @@ fn insert(outbox: &mut Outbox, n: u32, route: &str, size: usize) {
 #[test]
 fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
     for exactly_once in [false, true] {
-        let mut outbox = Outbox::new("check");
+        let mut outbox =
+            Outbox::new("check").allowing_codes(&["event_dead_lettered", "events_missing"]);
         outbox.worker = outbox.scene.worker_for(exactly_once);
         let (topic, kafka) = (outbox.topic(), outbox.scene.kafka.clone());
         kafka.create_topic(&topic, 1, &[("max.message.bytes", "2000")]);
@@ -372,7 +373,10 @@ fn findings_are_laid_out_and_their_statements_work_with_odd_names() {
 
 #[test]
 fn the_steps_of_each_connector_name_its_own_file() {
-    let mut outboxes = [Outbox::new("check"), Outbox::new("check")];
+    let mut outboxes = [
+        Outbox::new("check").with_faults(),
+        Outbox::new("check").with_faults(),
+    ];
     let worker = outboxes[0].worker.clone();
     for outbox in &mut outboxes {
         outbox.worker = worker.clone();

@@ -482,7 +482,16 @@ fn a_running_process_gets_no_table_for_which_it_lacks_a_rule() {
         "public.orders,public.t_.*",
     );
     prepare(&scene, &running, &[]).expect(0);
-    let mut walpost = Walpost::start(&scene.worker(), &[&running]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&running]).allowing_codes(&[
+        "incremental_snapshot_failed",
+        "name_unmatched",
+        "postgres_privilege_missing",
+        "publication_mismatch",
+        "rows_changed_without_events",
+        "table_not_published",
+        "table_published_late",
+        "table_withheld",
+    ]);
     walpost.wait_streaming();
 
     // Its lists do not select this table.
@@ -534,7 +543,8 @@ fn a_running_outbox_connector_gets_no_table_for_which_it_lacks_a_rule() {
     let mut scene = Scene::new("init_for");
     let running = restricted(&scene, scene.connector(), "public.outbox.*");
     prepare(&scene, &running, &[]).expect(0);
-    let mut walpost = Walpost::start(&scene.worker(), &[&running]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&running])
+        .allowing_codes(&["table_not_published", "table_published_late"]);
     walpost.wait_streaming();
     scene.sql("create table second (like outbox including all)");
     let named = running

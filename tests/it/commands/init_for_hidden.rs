@@ -65,7 +65,6 @@ fn the_filter_of_where_is_required_in_the_next_environment() {
             refused.says(&["nothing was changed", "needs a row filter", state]);
         }
         Walpost::start_files(vec![path.to_owned()], &variables)
-            .allowing_any_warning()
             .expect_exit(2, &["needs a row filter"]);
         let published = "select count(*) from pg_publication_rel";
         assert_eq!(scene.number(published), Some(0));
@@ -213,18 +212,20 @@ fn a_connector_adds_a_table_with_hidden_columns_once_no_other_reader_takes_it() 
     first.wait_streaming();
     first.stop();
     let unlisted = second_connector(&scene);
-    let mut second = Walpost::start(&scene.worker(), &[&unlisted]).allowing_any_warning();
+    let mut second = Walpost::start(&scene.worker(), &[&unlisted])
+        .allowing_codes(&["publication_mismatch", "table_not_published"]);
     second.wait_streaming();
 
     scene.sql("create table item (id int primary key, ssn text)");
     let edited = hiding_ssn(&scene, "item");
-    let mut first = Walpost::start(&scene.worker(), &[&edited]).allowing_any_warning();
+    let mut first = Walpost::start(&scene.worker(), &[&edited])
+        .allowing_codes(&["table_not_published", "table_withheld"]);
     first.wait_complaint(&["hidden columns of public.item", "ADD TABLE"]);
     assert_eq!(members(&mut scene).unwrap(), "orders");
 
     second.stop();
     let listed = unlisted.set(LIST, "public.orders");
-    let mut second = Walpost::start(&scene.worker(), &[&listed]).allowing_any_warning();
+    let mut second = Walpost::start(&scene.worker(), &[&listed]);
     second.wait_streaming();
     wait::until("the table is added", wait::SOON, || {
         first.check_catalog();
@@ -240,7 +241,8 @@ fn a_connector_that_streams_from_another_publication_needs_no_consent() {
     prepare(&scene, &changes::connector(&scene), &[]).expect(0);
     scene.sql("create publication other for table orders");
     let other = second_connector(&scene).set("publication.name", "other");
-    let mut second = Walpost::start(&scene.worker(), &[&other]).allowing_any_warning();
+    let mut second =
+        Walpost::start(&scene.worker(), &[&other]).allowing_codes(&["table_not_published"]);
     second.wait_streaming();
     scene.sql("create table item (id int primary key, ssn text)");
     prepare(&scene, &hiding_ssn(&scene, "item"), &[]).expect(0);

@@ -368,7 +368,12 @@ fn dropped_tables_are_one_problem_too() {
     ));
     expect_reset("run", &path);
     paste_step(&expect_reset("check", &path), " init --for ").expect(0);
-    let mut walpost = init::start(&scene).allowing_any_warning();
+    let mut walpost = init::start(&scene).allowing_codes(&[
+        "key_changed",
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_published_late",
+    ]);
     scene.sql("insert into a values (2)");
     wait::until("the new row has arrived", wait::SOON, || {
         tail.so_far()

@@ -138,7 +138,7 @@ fn a_worker_of_a_cluster_shows_the_edited_file_of_a_connectors_owner() {
     let created = send(&mut owner, "POST", "/connectors", &scene.connector().json());
     assert_eq!(created.status, 201, "{created:?}");
     wait_well(&mut owner);
-    let mut other = Walpost::start(&worker, &[]).allowing_any_warning();
+    let mut other = Walpost::start(&worker, &[]);
     wait_well(&mut other);
 
     worker.set("offset.flush.interval.ms", "777").write(&folder);

@@ -178,7 +178,20 @@ impl Cluster {
         );
         let files = write_files(&worker, &[]);
         let mut walpost =
-            Walpost::start_files(files, &[("WALPOST_LOG", "debug")]).allowing_any_warning();
+            Walpost::start_files(files, &[("WALPOST_LOG", "debug")]).allowing_codes(&[
+                "config_invalid",
+                "config_warning",
+                "credentials_unavailable",
+                "https_handshake_failed",
+                "kafka_error",
+                "kafka_tls_failed",
+                "key_store_invalid",
+                "library_message",
+                "poison_event",
+                "postgres_error",
+                "postgres_object_missing",
+                "postgres_tls_fallback",
+            ]);
         walpost.wait_ready();
         let directory = cleanup::folder("secrets");
         std::fs::write(directory.join("password"), postgres::PASSWORD).unwrap();

@@ -306,7 +306,8 @@ fn the_rest_api_obeys_the_worker() {
         )
         .set("admin.listeners", "")
         .set("topic.tracking.enable", "false");
-    let mut walpost = Walpost::start(&worker, &[]).allowing_any_warning();
+    let mut walpost =
+        Walpost::start(&worker, &[]).allowing_codes(&["config_invalid", "config_warning"]);
     walpost.wait_ready();
     let port = walpost.port();
     let put = |path: &str, body: &str| {

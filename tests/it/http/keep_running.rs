@@ -18,7 +18,7 @@ const LARGE_EVENT: &str = "insert into outbox (aggregatetype, aggregateid, type,
 fn start_with(worker: &Worker, connectors: &[&Connector], environment: &[(&str, &str)]) -> Walpost {
     let mut arguments = write_files(worker, connectors);
     arguments.insert(0, "--keep-running".to_owned());
-    Walpost::start_files(arguments, environment).allowing_any_warning()
+    Walpost::start_files(arguments, environment)
 }
 
 fn start(outbox: &Outbox) -> Walpost {
@@ -69,9 +69,9 @@ fn a_process_and_its_standby_outlive_a_poison_event_and_keep_measuring_the_slot(
         let name = outbox.scene.name.clone();
         let (topic, kafka) = (outbox.topic(), outbox.scene.kafka.clone());
         kafka.create_topic(&topic, 1, &[("max.message.bytes", "2000")]);
-        let mut active = start(&outbox);
+        let mut active = start(&outbox).allowing_codes(&["poison_event"]);
         active.wait_streaming();
-        let mut standby = start(&outbox);
+        let mut standby = start(&outbox).allowing_codes(&["poison_event"]);
         standby.wait_ready();
         outbox.scene.sql(LARGE_EVENT);
         for walpost in [&mut active, &mut standby] {
@@ -127,7 +127,7 @@ fn recover_and_offsets_set_work_beside_a_failed_connector() {
         outbox.scene.drop_slot();
         outbox.insert(3..=4);
 
-        let mut walpost = start(&outbox);
+        let mut walpost = start(&outbox).allowing_any_warning();
         assert_eq!(wait_failed(&mut walpost, &name)["code"], "slot_missing");
         outbox.run(&["recover"]).expect(0);
         // The monitor finds the new slot.
@@ -165,7 +165,8 @@ fn a_poison_row_of_the_first_snapshot_leaves_the_process_live_and_the_slot_measu
         ("NOTIFY_SOCKET", socket.to_str().unwrap()),
         ("WATCHDOG_USEC", "2000000"),
     ];
-    let mut walpost = start_with(&outbox.worker, &[&outbox.connector], &environment);
+    let mut walpost =
+        start_with(&outbox.worker, &[&outbox.connector], &environment).allowing_any_warning();
     let stopped = format!("STATUS=not ready: {name}: stopped");
     for wanted in [&*stopped, "WATCHDOG=1", "WATCHDOG=1"] {
         wait::until(wanted, wait::SOON, || {
@@ -209,7 +210,8 @@ fn a_failed_sink_outweighs_other_failures_which_alone_end_the_process() {
 
     writer.send("first", "L", 0, "not JSON");
     writer.events(1, 3);
-    let mut walpost = start_with(&scene.worker(), &[&view, &misconfigured], &[]);
+    let mut walpost = start_with(&scene.worker(), &[&view, &misconfigured], &[])
+        .allowing_codes(&["poison_event", "postgres_authentication_failed"]);
     wait_failed(&mut walpost, &view.name);
     restart(&mut walpost, &misconfigured.name);
     wait_failed(&mut walpost, &misconfigured.name);
@@ -240,7 +242,8 @@ fn any_failure_of_a_connector_that_has_run_keeps_the_process() {
     let mut scene = sink::scene("stay");
     let writer = Writer::new(&scene, 1);
     let view = sink::sink(&scene, EFFECT);
-    let mut walpost = start_with(&scene.worker(), &[&view], &[]);
+    let mut walpost = start_with(&scene.worker(), &[&view], &[])
+        .allowing_codes(&["config_invalid", "postgres_object_missing"]);
     writer.events(1, 1);
     expect_effects(&mut scene, 1);
     scene.sql("alter table effect rename status to state");

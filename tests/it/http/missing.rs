@@ -15,11 +15,8 @@ const ODD_ID: &str = "<b>2</b>";
 fn with_lost_events() -> (Outbox, Walpost) {
     let mut scene = Scene::new("missing");
     scene.sql("alter table outbox drop id, add id text, add created_at timestamptz default now()");
-    let mut outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector().set("verify.interval.ms", "300"),
-        scene,
-    };
+    let mut outbox =
+        Outbox::with(scene.connector().set("verify.interval.ms", "300"), scene).with_faults();
     let mut walpost = outbox.start();
     insert(&mut outbox, "1");
     let url = format!("127.0.0.1:{}", walpost.port());
@@ -117,7 +114,7 @@ fn the_rest_api_lists_missing_events_and_repairs_them_once_for_those_who_may() {
 
 #[test]
 fn a_repair_that_leaves_a_gap_or_cannot_compare_is_no_success() {
-    let mut outbox = Outbox::new("missing");
+    let mut outbox = Outbox::new("missing").with_faults();
     let blind = (outbox.connector.clone().named("blind"))
         .without("offset.gap.strategy")
         .set("slot.name", &format!("{}_blind", outbox.scene.name))

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::page::{GROUP, expect_sound, fleet, inspect, press};
 use crate::support::advice::paste;
+use crate::support::codes::KAFKA_OUTAGE;
 use crate::support::consumer::numbers;
 use crate::support::kafka::{Kafka, Options};
 use crate::support::wait::{self, SOON};
@@ -376,7 +377,7 @@ fn a_missing_topic_is_named_and_the_connector_can_be_paused_and_restarted() {
         ..Options::default()
     });
     let mut scene = Scene::on("console", Postgres::shared(), kafka);
-    let mut walpost = scene.start().allowing_any_warning();
+    let mut walpost = scene.start().allowing_codes(KAFKA_OUTAGE);
     let topic = scene.topic("order");
     open(&browser, &mut walpost, &scene.name);
     scene.event("k", 1);

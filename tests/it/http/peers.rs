@@ -38,7 +38,13 @@ fn credentials_are_not_forwarded_over_plain_http() {
             let _ = stream.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n");
         }
     });
-    let mut walpost = Walpost::start(&with_users(&scene), &[]).allowing_any_warning();
+    let mut walpost = Walpost::start(&with_users(&scene), &[]).allowing_codes(&[
+        "config_invalid",
+        "config_warning",
+        "connect_workers_present",
+        "connector_unsupported",
+        "storage_record_invalid",
+    ]);
     let other = Connector::new("other", &[("connector.class", "com.example.Other")]);
     write(&scene, "configs", "connector-other", &other.record());
     let status = json!({ "state": "RUNNING", "worker_id": address, "generation": 7 }).to_string();

@@ -19,7 +19,8 @@ fn status_waits_for_readiness_and_probe_fails_unless_the_endpoint_is_healthy() {
     let mut walpost = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| wait_for("60s"));
         open.batch_execute("begin; select txid_current()").unwrap();
-        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+        let mut walpost =
+            Walpost::start(&worker, &[&connector]).allowing_codes(&["slot_creation_blocked"]);
         walpost.port();
         wait_for("1s").expect(3).says(&["Not ready"]);
         open.batch_execute("commit").unwrap();

@@ -33,7 +33,7 @@ fn a_failed_connector_streams_again_only_once_its_cause_is_fixed() {
     let mut arguments = write_files(&outbox.worker, &[&outbox.connector]);
     let file = arguments.last().unwrap().clone();
     arguments.insert(0, "--keep-running".to_owned());
-    let mut walpost = Walpost::start_files(arguments, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start_files(arguments, &[]).allowing_codes(&["poison_event"]);
     walpost.wait_streaming();
     insert_large_event(&mut outbox);
     let problem: Value = wait::value("the connector has failed", wait::SOON, || {
@@ -99,7 +99,7 @@ fn a_sink_is_not_reported_as_streaming_before_it_has_met_its_poison_record_again
     let view = sink::sink(&scene, EFFECT);
     let mut arguments = write_files(&scene.worker(), &[&view]);
     arguments.insert(0, "--keep-running".to_owned());
-    let mut walpost = Walpost::start_files(arguments, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start_files(arguments, &[]).allowing_codes(&["poison_event"]);
     writer.events(1, 3);
     expect_effects(&mut scene, 3);
     restart(&mut walpost, &view.name)
@@ -119,7 +119,7 @@ fn the_restart_of_a_sink_says_what_it_has_dismissed() {
     let mut scene = sink::scene("restart");
     let writer = Writer::new(&scene, 1);
     let view = sink::sink(&scene, EFFECT).set("errors.tolerance", "all");
-    let mut walpost = Walpost::start(&scene.worker(), &[&view]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&view]).allowing_codes(&["event_dropped"]);
     writer.send("first", "L", 0, "not JSON");
     writer.events(1, 3);
     expect_effects(&mut scene, 3);

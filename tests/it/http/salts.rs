@@ -8,7 +8,7 @@ const SALT: &str = "CzQMA0cB5K";
 fn a_client_that_may_only_read_never_sees_a_salt() {
     let scene = Scene::new("salts");
     let worker = connect::worker_topics(&scene);
-    let mut walpost = Walpost::start(&worker, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[]).allowing_codes(&["config_invalid"]);
     walpost.wait_ready();
     let property = format!("column.mask.hash.SHA-256.with.salt.{SALT}");
     let connector = scene.connector().set(&property, "public.outbox.payload");

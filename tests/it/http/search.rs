@@ -15,7 +15,7 @@ fn start(outbox: &mut Outbox, connectors: &[&Connector]) -> Walpost {
     outbox.worker = outbox.worker.clone().set("listeners", &listener);
     let mut arguments = write_files(&outbox.worker, connectors);
     arguments.insert(0, "--keep-running".to_owned());
-    Walpost::start_files(arguments, &[]).allowing_any_warning()
+    Walpost::start_files(arguments, &[])
 }
 
 fn search(walpost: &mut Walpost, connector: &str, text: &str) -> String {
@@ -40,7 +40,7 @@ fn a_pause_or_an_error_is_given_as_the_cause() {
     outbox.scene.sql(VIEW);
     let source = outbox.connector.clone();
     let view = sink(&outbox.scene, UNTYPED_EFFECT).set("topics", &outbox.topic());
-    let mut walpost = start(&mut outbox, &[&source, &view]);
+    let mut walpost = start(&mut outbox, &[&source, &view]).allowing_codes(&["poison_event"]);
     let worker = outbox.worker.clone();
     let command = |words: &[&str]| run_files(words, &worker, &[&source, &view]);
     let request = |walpost: &mut Walpost, name: &str, action: &str| {
@@ -106,7 +106,7 @@ fn the_step_after_a_refused_recovery_works() {
     let step = located["steps"][0]["text"].as_str().unwrap();
     assert!(step.contains("recover --force"), "{located}");
 
-    let mut walpost = start(&mut outbox, &[&source]);
+    let mut walpost = start(&mut outbox, &[&source]).allowing_any_warning();
     wait_failed(&mut walpost);
     let page = search(&mut walpost, &source.name, "k2");
     for rest in page.split(r#"<pre class="step">"#).skip(1) {
@@ -151,7 +151,7 @@ fn a_dropped_event_is_published_once_it_is_resent() {
 
 #[test]
 fn the_events_of_a_key_show_their_types_and_times() {
-    let mut outbox = Outbox::new("search");
+    let mut outbox = Outbox::new("search").allowing_codes(&["event_dropped"]);
     let placement = "table.fields.additional.placement";
     outbox.connector = (outbox.connector).router(placement, "type:header:eventType");
     let mut walpost = outbox.start();

@@ -52,7 +52,9 @@ fn verify_repairs_a_committed_event_that_the_broker_has_aborted() {
     });
     let scene = Scene::bare("markers", Postgres::shared(), Arc::clone(&kafka));
     // Verification covers the events from its first start, but the next run is after the restart.
-    let mut outbox = Outbox::in_scene(scene, "outbox.sql").set("verify.interval.ms", "3600000");
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql")
+        .with_faults()
+        .set("verify.interval.ms", "3600000");
     outbox.worker = outbox.scene.worker_for(true);
     kafka.create_topic_on("__transaction_state", 0);
     kafka.create_topic_on(&outbox.scene.offset_topic(), 0);

@@ -259,7 +259,7 @@ fn every_command_works_under_a_limit_of_four_new_connections_a_second() {
         ..Options::default()
     });
     let scene = Scene::bare("limit", Postgres::shared(), kafka);
-    let mut outbox = Outbox::in_scene(scene, "outbox.sql");
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql").with_faults();
     outbox.scene.kafka.create_topic(&outbox.topic(), 6, &[]);
     let servers = ports.map(|(_, front)| format!("127.0.0.1:{front}"));
     let worker = (outbox.worker.clone())
@@ -297,7 +297,7 @@ fn every_command_works_under_a_limit_of_four_new_connections_a_second() {
 
 #[test]
 fn a_broker_without_describe_configs_is_like_a_missing_acl() {
-    let mut outbox = Outbox::new("configs");
+    let mut outbox = Outbox::new("configs").with_faults();
     let gateway = Gateway::to(&outbox.scene.kafka);
     gateway.set(|request| match request.api() {
         gateway::API_VERSIONS => Action::HideApi(gateway::DESCRIBE_CONFIGS),

@@ -149,7 +149,14 @@ fn a_row_is_marked_only_once_kafka_has_committed_it() {
 
 #[test]
 fn a_dead_lettered_row_is_marked_when_it_is_replayed_and_a_skipped_one_never() {
-    let mut outbox = marked().set("errors.tolerance", "all");
+    let mut outbox = marked()
+        .allowing_codes(&[
+            "event_dead_lettered",
+            "event_dropped",
+            "events_missing",
+            "marking_incomplete",
+        ])
+        .set("errors.tolerance", "all");
     let (topic, dlq) = (outbox.topic(), outbox.scene.topic("dlq"));
     (outbox.scene.kafka).create_topic(&topic, 1, &[("max.message.bytes", "10000")]);
     let large = |version: i64| {
@@ -183,6 +190,7 @@ fn a_dead_lettered_row_is_marked_when_it_is_replayed_and_a_skipped_one_never() {
 #[test]
 fn a_row_that_several_cut_overs_have_dead_lettered_is_replayed_once() {
     let outbox = marked()
+        .with_faults()
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.order", "none");
     let (topic, dlq) = (outbox.topic(), outbox.scene.topic("dlq"));
@@ -233,7 +241,9 @@ fn equal_events_of_different_rows_are_each_replayed() {
         (without_key, "mark.unsent.condition", "true"),
         (&hidden_key, "column.exclude.list", "public.outbox.id"),
     ] {
-        let outbox = Outbox::new("mark").set("errors.tolerance", "all");
+        let outbox = Outbox::new("mark")
+            .allowing_codes(&["event_dead_lettered"])
+            .set("errors.tolerance", "all");
         let outbox = outbox.set(property, value);
         let dlq = outbox.scene.topic("dlq");
         let mut outbox = outbox
@@ -258,7 +268,7 @@ fn equal_events_of_different_rows_are_each_replayed() {
 #[test]
 fn rows_that_a_crash_left_unmarked_are_marked_after_the_restart() {
     for (exactly_once, has_condition) in [(false, true), (true, true), (false, false)] {
-        let mut outbox = marked();
+        let mut outbox = marked().with_faults();
         outbox.worker = outbox.scene.worker_for(exactly_once);
         if !has_condition {
             outbox.connector = outbox.connector.without("mark.unsent.condition");
@@ -370,7 +380,7 @@ fn a_locked_rejected_or_deleted_row_delays_no_other() {
 
 #[test]
 fn a_stop_gives_up_on_a_row_that_stays_locked_and_says_so() {
-    let mut outbox = marked();
+    let mut outbox = marked().allowing_codes(&["marking_incomplete"]);
     outbox.worker = (outbox.worker).set("task.shutdown.graceful.timeout.ms", "3000");
     outbox.insert([1]);
     let mut application = outbox.scene.connect();
@@ -391,7 +401,7 @@ fn a_commit_that_is_streamed_before_it_is_visible_is_marked_afterwards() {
         ("synchronous_standby_names", "absent"),
         ("synchronous_commit", "local"),
     ];
-    let mut outbox = marked_on(Postgres::private(&settings));
+    let mut outbox = marked_on(Postgres::private(&settings)).with_faults();
     let mut walpost = start(&outbox);
     let mut writer = outbox.scene.connect();
     let writing = std::thread::spawn(move || {
@@ -475,7 +485,7 @@ fn row_level_security_that_hides_rows_is_reported_and_stops_a_start() {
             "alter policy every on outbox using (version < 2)",
         ),
     ] {
-        let mut outbox = marked();
+        let mut outbox = marked().allowing_codes(&["marking_incomplete"]);
         let (role, password) = (outbox.scene.name.clone(), postgres::PASSWORD);
         outbox.scene.sql(&format!(
             "create role {role} login replication password '{password}';
@@ -505,7 +515,9 @@ fn row_level_security_that_hides_rows_is_reported_and_stops_a_start() {
 #[test]
 fn a_statement_that_leaves_its_rows_unsent_is_reported() {
     let statement = "UPDATE outbox SET marks = marks + 1 WHERE id = ANY (:ids)";
-    let mut outbox = marked().set("mark.sent.statement", statement);
+    let mut outbox = marked()
+        .allowing_codes(&["marking_incomplete"])
+        .set("mark.sent.statement", statement);
     let mut walpost = outbox.start();
     outbox.insert([1]);
     wait_error(&mut walpost, "still meet mark.unsent.condition");
@@ -515,7 +527,7 @@ fn a_statement_that_leaves_its_rows_unsent_is_reported() {
 
 #[test]
 fn a_sweep_that_fails_is_reported_and_repeated() {
-    let mut outbox = marked();
+    let mut outbox = marked().allowing_codes(&["marking_incomplete", "verification_failed"]);
     outbox.deliver(1..=3);
     outbox.scene.sql("update outbox set sent_at = null");
     let outbox = outbox.set("outbox.time.column", "inserted");
@@ -534,7 +546,12 @@ fn a_sweep_that_fails_is_reported_and_repeated() {
 
 #[test]
 fn check_rejects_wrong_properties_and_changes_no_row() {
-    let mut outbox = marked();
+    let mut outbox = marked().allowing_codes(&[
+        "marking_incomplete",
+        "recovery_completed",
+        "table_not_published",
+        "table_published_late",
+    ]);
     with_sequence_ids(&mut outbox);
     outbox.insert(1..=3);
     let (indexing, check) = ("lock outbox in share mode", || outbox.run(&["check"]));
@@ -612,6 +629,7 @@ fn check_rejects_wrong_properties_and_changes_no_row() {
 #[test]
 fn a_recovery_publishes_the_unsent_rows_where_sent_ones_are_deleted() {
     let mut outbox = marked()
+        .with_faults()
         .set(
             "mark.sent.statement",
             "DELETE FROM outbox WHERE id = ANY (:ids)",
@@ -644,7 +662,7 @@ fn a_recovery_publishes_the_unsent_rows_where_sent_ones_are_deleted() {
 #[test]
 fn an_id_from_before_a_server_restart_marks_no_other_row() {
     let postgres = Postgres::private(&[]);
-    let mut outbox = marked_on(Arc::clone(&postgres));
+    let mut outbox = marked_on(Arc::clone(&postgres)).with_faults();
     with_sequence_ids(&mut outbox);
     (outbox.scene).sql("alter table outbox add constraint unsent check (sent_at is null)");
     let mut walpost = outbox.start();
@@ -666,7 +684,7 @@ fn an_id_from_before_a_server_restart_marks_no_other_row() {
 
 #[test]
 fn verify_tells_rows_of_the_old_relay_from_lost_events() {
-    let mut outbox = marked();
+    let mut outbox = marked().with_faults();
     let verified = |outbox: &Outbox, code| counts(&outbox.json(&["verify", "--all"], code));
     outbox.insert(1..=3);
     outbox
@@ -702,7 +720,7 @@ fn verify_tells_rows_of_the_old_relay_from_lost_events() {
 /// The scope began with a sample that the running stream took in the background.
 #[test]
 fn verify_answers_for_the_first_events_after_the_connector_is_ready() {
-    let outbox = marked();
+    let outbox = marked().with_faults();
     let relay = Relay::to(outbox.scene.postgres.port());
     let mut outbox = outbox.set("database.port", &relay.port().to_string());
     relay.set(Weather::Delay(Duration::from_millis(100)));
@@ -813,6 +831,7 @@ fn an_id_of_several_rows_marks_none_of_them() {
         create table outbox2 (like outbox including all)";
     for (schema, other) in [(per_tenant, "outbox"), (two_tables, "outbox2")] {
         let mut outbox = marked()
+            .allowing_codes(&["marking_incomplete"])
             .set("table.include.list", "public.outbox2?")
             .set("snapshot.mode", "no_data");
         outbox
@@ -867,7 +886,7 @@ fn marking_that_updates_the_primary_key_publishes_nothing() {
 
 #[test]
 fn a_trigger_that_rejects_one_row_blocks_no_other_and_a_timestamp_is_local() {
-    let mut outbox = marked();
+    let mut outbox = marked().allowing_codes(&["marking_incomplete"]);
     outbox.scene.sql(&format!(
         "alter database {} set timezone = 'Asia/Tokyo'; alter table outbox alter sent_at type timestamp;
          create function reject() returns trigger language plpgsql as
@@ -885,7 +904,7 @@ fn a_trigger_that_rejects_one_row_blocks_no_other_and_a_timestamp_is_local() {
 
 #[test]
 fn a_recovery_leaves_out_an_unmarked_row_whose_record_kafka_has_removed() {
-    let mut outbox = marked();
+    let mut outbox = marked().with_faults();
     outbox
         .scene
         .sql("alter table outbox add constraint unsent check (version <> 1 or sent_at is null)");
@@ -928,7 +947,7 @@ fn recover_completes_an_interrupted_snapshot_without_duplicates() {
 
 #[test]
 fn a_migration_does_not_wait_while_a_sweep_reads_kafka() {
-    let mut outbox = marked();
+    let mut outbox = marked().allowing_codes(&["kafka_transaction_open", "marking_incomplete"]);
     outbox.deliver(1..=3);
     outbox.scene.sql("update outbox set sent_at = null");
     // A scan waits for this transaction.

@@ -8,6 +8,7 @@ const METRIC: &str = "walpost_oldest_unsent_seconds";
 #[test]
 fn a_skipped_row_has_an_age_once_an_index_finds_it() {
     let mut outbox = Outbox::new("unsent")
+        .allowing_codes(&["event_dropped"])
         .set(
             "mark.sent.statement",
             "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)",

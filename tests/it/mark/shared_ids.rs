@@ -35,6 +35,12 @@ fn a_rejected_row_is_not_marked_with_a_delivered_one_that_has_its_id() {
     ] {
         let statement = "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)";
         let mut outbox = Outbox::new("mark")
+            .allowing_codes(&[
+                "event_dropped",
+                "events_missing",
+                "marking_incomplete",
+                "verification_failed",
+            ])
             .set("mark.sent.statement", statement)
             .set("mark.unsent.condition", "sent_at IS NULL")
             .set("errors.tolerance", "all");

@@ -65,7 +65,7 @@ fn a_missing_topic_is_named_until_it_is_created() {
 
     let view = sink::with("view", Postgres::shared(), scene.kafka.clone());
     let reader = sink::sink(&view, UNTYPED_EFFECT).set("topics", &topic);
-    let mut reader = Walpost::start(&view.worker(), &[&reader]).allowing_any_warning();
+    let mut reader = Walpost::start(&view.worker(), &[&reader]).allowing_codes(KAFKA_OUTAGE);
     wait::until("the sink names the topic", wait::SOON, || {
         is_named(&mut reader, "correct its name")
     });
@@ -73,7 +73,7 @@ fn a_missing_topic_is_named_until_it_is_created() {
     let other = sink::with("pattern", Postgres::shared(), scene.kafka.clone());
     let pattern =
         (sink::sink(&other, UNTYPED_EFFECT).without("topics")).set("topics.regex", "typo.*");
-    let mut pattern = Walpost::start(&other.worker(), &[&pattern]).allowing_any_warning();
+    let mut pattern = Walpost::start(&other.worker(), &[&pattern]).allowing_codes(KAFKA_OUTAGE);
     wait::until("the sink names its pattern", wait::SOON, || {
         (obstacles(&mut pattern).iter()).any(|it| names(it, "topics.regex", "correct its name"))
     });

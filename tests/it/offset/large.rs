@@ -104,7 +104,12 @@ impl Large {
     /// Only the stored tables show that a renamed table had a rule.
     fn start_and_expect_lost_rule(&mut self) -> Walpost {
         self.scene.sql("alter table table_1 rename to renamed");
-        let mut walpost = self.start().allowing_any_warning();
+        let mut walpost = self.start().allowing_codes(&[
+            "name_unmatched",
+            "rows_changed_without_events",
+            "table_renamed",
+            "table_withheld",
+        ]);
         walpost.wait_complaint(&[LOST_RULE]);
         walpost
     }
@@ -170,7 +175,7 @@ fn a_crash_between_the_writes_survives_compaction_and_an_outdated_record_skips_n
             .contains(hash(&tables).as_str().unwrap())
     );
     large.keep_only(&[offset, tables]);
-    let mut walpost = large.start_and_expect_lost_rule();
+    let mut walpost = large.start_and_expect_lost_rule().allowing_any_warning();
     large.deliver(3);
     let delivered = summary(tail(&large.scene, "orders").complete());
     assert!(

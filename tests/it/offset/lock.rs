@@ -8,7 +8,8 @@ use crate::support::{http, wait};
 
 #[test]
 fn no_command_or_request_changes_an_offset_while_another_session_has_the_lock() {
-    let mut outbox = Outbox::new("lock");
+    let mut outbox =
+        Outbox::new("lock").allowing_codes(&["offset_change_skips_events", "slot_orphaned"]);
     let name = outbox.scene.name.clone();
     let mut walpost = outbox.start();
     let port = walpost.port();
@@ -58,7 +59,7 @@ fn no_command_or_request_changes_an_offset_while_another_session_has_the_lock() 
 
 #[test]
 fn a_start_waits_for_a_change_and_a_command_that_loses_its_lock_changes_nothing() {
-    let mut outbox = Outbox::new("lock");
+    let mut outbox = Outbox::new("lock").with_faults();
     outbox.deliver(1..=1);
     let pauses = Pauses::new();
     let locked = pauses.at("offset_change_locked");

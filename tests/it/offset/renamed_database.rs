@@ -22,7 +22,7 @@ pub(crate) fn rename(scene: &mut Scene, from: &str, to: &str) {
 
 #[test]
 fn an_outbox_resumes_in_its_renamed_database_but_not_in_a_copy() {
-    let mut outbox = Outbox::on("renamed", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("renamed", Postgres::private(&[]), "outbox.sql").with_faults();
     outbox.deliver(1..=2);
     // Only the slot has these events.
     outbox.insert(3..=4);
@@ -77,7 +77,7 @@ fn a_lost_mask_and_an_outdated_topic_outlast_each_rename() {
         .without("table.include.list")
         .set("column.exclude.list", "public.person.ssn")
         .set("column.rule.mismatch.strategy", "warn");
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
     walpost.stop();
     scene.sql("alter table person rename to people; truncate orders");
@@ -110,7 +110,11 @@ fn a_lost_mask_and_an_outdated_topic_outlast_each_rename() {
             }
             _ => {}
         }
-        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(&[
+            "name_unmatched",
+            "rows_changed_without_events",
+            "table_withheld",
+        ]);
         walpost.wait_streaming();
         let end = scene.position();
         scene.wait_confirmed(end);
@@ -124,7 +128,11 @@ fn a_lost_mask_and_an_outdated_topic_outlast_each_rename() {
         walpost.stop();
     }
     // The topic's only record has the database's first name.
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_codes(&[
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_withheld",
+    ]);
     walpost.wait_streaming();
     let url = format!("127.0.0.1:{}", walpost.port());
     let repair = [

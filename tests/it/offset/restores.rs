@@ -37,7 +37,7 @@ fn offset_records(scene: &Scene) -> usize {
 
 #[test]
 fn a_restore_stops_every_start_until_it_is_recovered() {
-    let mut outbox = outbox(Postgres::private(&[("max_replication_slots", "2")]));
+    let mut outbox = outbox(Postgres::private(&[("max_replication_slots", "2")])).with_faults();
     outbox.deliver(1..=3);
     let snapshot = outbox.scene.postgres.disk_snapshot();
     outbox.scene.reconnect();
@@ -129,7 +129,7 @@ fn a_restore_during_a_repeated_snapshot_is_reported() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_partly_delivered_transaction_is_not_mistaken_for_one_with_its_id() {
-    let mut outbox = outbox(Postgres::private(&[]));
+    let mut outbox = outbox(Postgres::private(&[])).with_faults();
     outbox = outbox.set("producer.override.max.request.size", "20000");
     outbox.deliver(1..=1);
     let snapshot = outbox.scene.postgres.disk_snapshot();
@@ -173,7 +173,7 @@ fn a_partly_delivered_transaction_is_not_mistaken_for_one_with_its_id() {
 
 #[test]
 fn a_restored_slot_that_lacks_its_publication_is_a_mismatch() {
-    let mut outbox = outbox(Postgres::private(&[]));
+    let mut outbox = outbox(Postgres::private(&[])).with_faults();
     outbox.deliver(1..=1);
     let snapshot = outbox.scene.postgres.disk_snapshot();
     outbox.scene.reconnect();
@@ -190,7 +190,7 @@ fn a_restored_slot_that_lacks_its_publication_is_a_mismatch() {
 #[test]
 fn a_publication_that_is_dropped_after_the_offset_is_no_restore() {
     let mut outbox = Outbox::new("restore").set("lsn.flush.mode", "manual");
-    let mut walpost = outbox.spawn().allowing_any_warning();
+    let mut walpost = outbox.spawn();
     walpost.wait_streaming();
     outbox.insert([1]);
     // No message of the replay then marks the offset.
@@ -215,7 +215,9 @@ fn a_publication_that_is_dropped_after_the_offset_is_no_restore() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_replay_skips_earlier_commits_and_is_named_while_it_lasts() {
-    let mut outbox = outbox(Postgres::shared()).set("lsn.flush.mode", "manual");
+    let mut outbox = outbox(Postgres::shared())
+        .allowing_codes(&["offset_check_slow"])
+        .set("lsn.flush.mode", "manual");
     let relay = Relay::to(outbox.scene.postgres.port());
     outbox = outbox.set("database.port", &relay.port().to_string());
     let mut walpost = outbox.start();

@@ -281,7 +281,12 @@ fn a_registration_passes_an_open_transaction_and_a_first_start_reads_the_topic_o
     other.flush(wait::SOON).unwrap();
 
     let worker = crate::support::connect::worker_topics(&scene).set("table.wait.enabled", "true");
-    let mut walpost = Walpost::start(&worker, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[]).allowing_codes(&[
+        "kafka_transaction_open",
+        "storage_record_invalid",
+        "table_missing",
+        "table_used_during_wait",
+    ]);
     walpost.wait_ready();
     let file = (scene.connector())
         .set("table.include.list", "public.later")

@@ -29,7 +29,7 @@ fn create_slot(outbox: &mut Outbox) {
 
 #[test]
 fn a_later_lsn_a_recreated_slot_and_a_missing_slot_without_a_snapshot_skip_events() {
-    let mut outbox = Outbox::new("offsets");
+    let mut outbox = Outbox::new("offsets").with_faults();
     outbox.deliver(1..=2);
     outbox.insert([3]);
     let (confirmed, end) = (outbox.scene.confirmed(), outbox.scene.position());
@@ -62,7 +62,7 @@ fn a_later_lsn_a_recreated_slot_and_a_missing_slot_without_a_snapshot_skip_event
 #[test]
 fn the_end_of_a_forked_timeline_and_another_clusters_slot_skip_events() {
     let primary = Postgres::primary(15, &[]);
-    let mut outbox = Outbox::on("offsets", Arc::clone(&primary), "outbox.sql");
+    let mut outbox = Outbox::on("offsets", Arc::clone(&primary), "outbox.sql").with_faults();
     outbox.deliver(1..=1);
     let standby = primary.standby(&[]);
     wait::until("the standby has the row", wait::SOON, || {
@@ -93,7 +93,7 @@ fn the_end_of_a_forked_timeline_and_another_clusters_slot_skip_events() {
 
 #[test]
 fn the_rest_api_logs_the_warning() {
-    let mut outbox = Outbox::new("offsets");
+    let mut outbox = Outbox::new("offsets").with_faults();
     let mut walpost = outbox.start();
     outbox.catch_up();
     let (port, name) = (walpost.port(), outbox.scene.name.clone());

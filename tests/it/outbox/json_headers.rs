@@ -132,7 +132,7 @@ fn an_invalid_object_is_poison_and_its_dead_letter_keeps_the_column() {
 
 #[test]
 fn a_member_never_replaces_a_header_so_recovery_and_verify_find_the_event() {
-    let mut outbox = Outbox::new("headers");
+    let mut outbox = Outbox::new("headers").with_faults();
     outbox.connector = (outbox.connector.router(OPTION, "meta")).router(
         "table.fields.additional.placement",
         "type:header,version:header",

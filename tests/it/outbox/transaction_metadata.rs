@@ -47,7 +47,7 @@ fn records_equal_those_of_debezium() {
     let worker = connect::worker(&scene);
     let mut java = Connect::start(&worker);
     java.create(&theirs);
-    let mut walpost = Walpost::start(&worker, &[&ours]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&ours]).allowing_codes(&["outbox_row_updated"]);
     walpost.wait_streaming();
     let insert = |table: &str| format!("insert into {table} (aggregatetype) values ('order');");
     let other = "insert into other default values;";

@@ -125,7 +125,12 @@ fn the_connect_image_replaces_debeziums_with_the_same_variables() {
 
     write(&mut scene, 3);
     assert!(!container.is_healthy());
-    let mut walpost = container.start().allowing_any_warning();
+    let mut walpost = container.start().allowing_codes(&[
+        "config_warning",
+        "rows_changed_without_events",
+        "table_missing",
+        "table_used_during_wait",
+    ]);
     walpost.wait_log("CONNECT_VALUE_CONVERTER is ignored");
     walpost.wait_ready();
     assert!(container.is_healthy());

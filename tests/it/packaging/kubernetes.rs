@@ -500,7 +500,7 @@ fn commands_in_a_pod_of_the_chart_reach_the_listener_that_accepts_writes() {
     let manifests = rendered(&tools, &with_change_events(&scene));
     let spec = &the(&manifests, "Deployment")["spec"]["template"]["spec"];
     let pod = Pod::new(&manifests, spec, &BTreeMap::new());
-    let mut walpost = Walpost::watch(pod.command(image)).allowing_any_warning();
+    let mut walpost = Walpost::watch(pod.command(image));
     walpost.wait_streaming();
     for line in [
         "verify -w /etc/walpost/worker.properties /etc/walpost/shop.json --repair",
@@ -564,7 +564,8 @@ fn the_cron_job_reports_differences_through_the_port_of_the_service() {
         server.spec["containers"][0]["image"]
     );
 
-    let mut walpost = Walpost::watch(server.command(image)).allowing_any_warning();
+    let mut walpost =
+        Walpost::watch(server.command(image)).allowing_codes(&["rows_changed_without_events"]);
     wait_metric(
         port,
         r#"walpost_state{connector="shop",state="streaming"} 1"#,

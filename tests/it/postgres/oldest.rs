@@ -17,7 +17,9 @@ fn kafka_3_and_postgres_13_deliver_all_but_logical_messages() {
         ..kafka::Options::default()
     });
     let scene = Scene::bare("oldest", Postgres::at_most(13, &[]), kafka);
-    let mut outbox = Outbox::in_scene(scene, "outbox.sql").set("verify.interval.ms", "300");
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql")
+        .with_faults()
+        .set("verify.interval.ms", "300");
     outbox.worker = outbox.scene.worker_for(true);
     logical_messages_are_rejected(&outbox);
     an_abandoned_slot_gets_its_snapshot(&mut outbox);

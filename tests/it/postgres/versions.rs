@@ -12,7 +12,7 @@ use crate::support::{Kafka, Postgres, Scene, wait};
 #[test]
 fn postgres_19_needs_no_restart_for_wal_level() {
     let postgres = Postgres::at_least(19, &[("wal_level", "replica")]);
-    let mut outbox = Outbox::on("versions", postgres, "outbox.sql");
+    let mut outbox = Outbox::on("versions", postgres, "outbox.sql").with_faults();
     outbox.insert([1]);
     let report = outbox.run(&["check"]).expect(0).stdout;
     assert!(!report.contains("newest version"), "{report}");
@@ -132,7 +132,8 @@ fn disguised(postgres: &Postgres, version: i64) -> u16 {
 #[test]
 fn an_untested_version_causes_a_warning_and_is_not_streamed_from() {
     let settings = [("logical_decoding_work_mem", "64kB")];
-    let mut outbox = Outbox::on("versions", Postgres::at_least(19, &settings), "outbox.sql");
+    let mut outbox = Outbox::on("versions", Postgres::at_least(19, &settings), "outbox.sql")
+        .allowing_codes(&["config_warning"]);
     let version = "select current_setting('server_version_num')::bigint";
     let version = outbox.scene.number(version).unwrap();
     let port = disguised(&outbox.scene.postgres, version);

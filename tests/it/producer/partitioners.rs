@@ -140,7 +140,9 @@ fn shadow_and_replay_follow_the_partitioner() {
 
 #[test]
 fn verify_looks_for_proof_in_the_partition_of_the_key_and_repairs_there() {
-    let mut outbox = Outbox::new("partitioners").set(PROPERTY, FNV1A);
+    let mut outbox = Outbox::new("partitioners")
+        .with_faults()
+        .set(PROPERTY, FNV1A);
     let topic = create(&outbox.scene, "order", PARTITIONS);
     outbox.deliver(1..=1);
     let own = outbox.scene.records("order")[0].partition;

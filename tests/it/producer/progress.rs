@@ -46,7 +46,9 @@ fn transactions_fit_into_their_timeout_under_a_quota() {
     scene.kafka.create_topic(&scene.topic("order"), 3, &[]);
     scene.kafka.set_producer_quota(Some(100 << 10));
     small_transactions(&mut scene, 6000, 1000);
-    let _walpost = Walpost::start(&scene.worker_for(true), &[&connector]).allowing_any_warning();
+    let _walpost = Walpost::start(&scene.worker_for(true), &[&connector])
+        .allowing_codes(KAFKA_OUTAGE)
+        .allowing_codes(&["kafka_throttled"]);
     scene.tail("order").within(6000, Duration::from_secs(150));
     assert_eq!(scene.records("order").len(), 6000);
     assert!(written(&scene) < 9000, "{} records", written(&scene));

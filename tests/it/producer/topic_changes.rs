@@ -309,7 +309,10 @@ fn a_quota_does_not_let_events_expire_in_the_queue() {
     );
     // Almost late when they are read, so that the wait in the queue decides.
     scene.sql("select pg_sleep(9)");
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost
+        .again()
+        .allowing_codes(KAFKA_OUTAGE)
+        .allowing_codes(&["events_near_retention", "kafka_throttled"]);
     let (mut readable, mut last_read_ms) = (BTreeSet::new(), now_ms());
     wait::until("all arrive within the retention", 3 * wait::SOON, || {
         // A record may arrive just in time, so the delay of this reader must not add to its age.
@@ -363,7 +366,8 @@ fn a_late_replay_of_a_dead_letter_gets_the_current_time() {
             &format!("{}-dlq", scene.name),
         )
         .set("errors.deadletterqueue.topic.replication.factor", "1");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(&["event_dead_lettered", "events_near_retention"]);
     walpost.wait_streaming();
     write_in_the_past(&mut scene, 10, &["order"]);
     let position = scene.position();

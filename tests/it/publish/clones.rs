@@ -12,7 +12,7 @@ use crate::support::verification::wait_for;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 fn start(scene: &Scene, file: &Connector) -> Walpost {
-    let mut walpost = Walpost::start(&scene.worker(), &[file]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[file]);
     walpost.wait_streaming();
     walpost
 }
@@ -52,7 +52,7 @@ fn the_offset_of_a_copy_of_the_server_does_not_own_the_slot() {
         .named("b")
         .on_existing_slot()
         .set("database.port", &clone.port().to_string());
-    let mut walpost = start(&scene, &file);
+    let mut walpost = start(&scene, &file).allowing_codes(&["slot_shared"]);
     assert_eq!(first_events_of_clone(&scene), [1]);
     walpost.stop();
 
@@ -113,7 +113,7 @@ fn lost_rules_and_the_owner_count_under_any_host() {
         )
         .set("column.exclude.list", "public.users.secret")
         .set("column.rule.mismatch.strategy", "warn");
-    let walpost = start(&scene, &file);
+    let walpost = start(&scene, &file).allowing_codes(&["name_unmatched"]);
     stop(&mut scene, walpost);
     scene.sql("alter table users rename to people");
 
@@ -126,7 +126,11 @@ fn lost_rules_and_the_owner_count_under_any_host() {
     scene
         .kafka
         .create_topic(&scene.topic("public.people"), 1, &[]);
-    let mut walpost = start(&scene, &moved);
+    let mut walpost = start(&scene, &moved).allowing_codes(&[
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_withheld",
+    ]);
     wait_for(&mut walpost, |it| it.to_string().contains("public.people"));
     stop(&mut scene, walpost);
     assert!(scene.records("public.people").is_empty());

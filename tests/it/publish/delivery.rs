@@ -273,7 +273,7 @@ fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was
     scene.sql(&format!("alter publication {name} drop table keyless"));
     let [add_updates] = check().scripts("has no updates").try_into().unwrap();
 
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
     // This transaction has a lower id than the event's, but commits after it.
     let mut migration = scene.connect();
@@ -293,7 +293,11 @@ fn a_null_payload_is_a_tombstone_only_if_the_publication_had_updates_when_it_was
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
         .set("errors.deadletterqueue.topic.replication.factor", "1");
-    let mut walpost = Walpost::start(&worker, &[&tolerant]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&tolerant]).allowing_codes(&[
+        "event_dead_lettered",
+        "outbox_row_updated",
+        "publication_mismatch",
+    ]);
     walpost.wait_streaming();
     scene.sql(&format!(
         "{INSERT} ('order', 'k', null), ('order', 'k', 'null'), ('order', 'k', '{{}}')"

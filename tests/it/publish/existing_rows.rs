@@ -47,7 +47,7 @@ fn paste(walpost: &mut Walpost, option: &str) -> Finished {
 
 #[test]
 fn the_doubt_of_an_outbox_outlasts_a_rename_until_all_rows_are_verified() {
-    let mut outbox = Outbox::new("doubt");
+    let mut outbox = Outbox::new("doubt").with_faults();
     outbox.insert(1..=3);
     kill_in_snapshot(&outbox.worker, &outbox.connector);
     let never = outbox.connector.clone().set("snapshot.mode", "no_data");
@@ -252,7 +252,7 @@ fn a_repair_without_an_offset_is_rejected_while_a_rule_matches_nothing() {
 
 #[test]
 fn an_offset_that_is_set_over_an_unfinished_snapshot_stores_a_doubt() {
-    let mut outbox = Outbox::new("doubt");
+    let mut outbox = Outbox::new("doubt").with_faults();
     outbox.insert(1..=3);
     kill_in_snapshot(&outbox.worker, &outbox.connector);
     outbox.skip_backlog();

@@ -53,8 +53,8 @@ fn a_publication_younger_than_its_slot_is_explained_and_nothing_is_passed_over()
     let connector = scene
         .connector()
         .set("publication.autocreate.mode", "disabled");
-    let mut walpost =
-        crate::support::Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = crate::support::Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(&["publication_missing"]);
     walpost.wait_log("written before the publication was created");
     walpost.wait_code("publication_missing");
     wait::throughout("it waits", Duration::from_secs(3), || walpost.is_running());

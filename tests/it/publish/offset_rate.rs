@@ -43,8 +43,7 @@ fn a_steady_stream_stores_few_offsets_unless_commits_wait_for_them() {
 
 /// Writes to the table `other`, which the connector does not capture.
 fn assert_few_idle_offsets(mut scene: Scene, connector: &Connector, exactly_once: bool) {
-    let mut walpost =
-        Walpost::start(&scene.worker_for(exactly_once), &[connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker_for(exactly_once), &[connector]);
     walpost.wait_streaming();
     let mut offsets = scene.follow(&[&scene.offset_topic()]);
     // The first offsets after a start are closer together.

@@ -157,11 +157,7 @@ fn drop_during_an_outage(outbox: &mut Outbox) -> (Walpost, Relay) {
 #[test]
 fn a_process_that_keeps_running_recovers_from_the_dropped_slot() {
     let scene = Scene::on("guard", Postgres::private(&[]), Kafka::shared());
-    let mut outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    };
+    let mut outbox = Outbox::with(scene.connector(), scene).with_faults();
     outbox
         .scene
         .sql("alter table outbox add if not exists version int");

@@ -123,7 +123,7 @@ fn the_advice_for_a_retired_owner_works_as_printed() {
     let worker = scene.worker();
     stop_owner_with_backlog(&mut scene, &worker);
     let cluster = distributed(&scene);
-    let mut walpost = Walpost::start(&cluster, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start(&cluster, &[]).allowing_codes(&["slot_shared"]);
     walpost.wait_ready();
     let renamed = scene.connector().named("renamed");
     let created = send(&mut walpost, "POST", "/connectors", &renamed.json());

@@ -5,7 +5,15 @@ use crate::support::verification::connector;
 
 #[test]
 fn new_topics_get_the_rows_that_the_slot_lacks_and_then_its_events() {
-    let mut outbox = Outbox::new("no_offset").set("offset.gap.strategy", "stop");
+    let mut outbox = Outbox::new("no_offset")
+        .allowing_codes(&[
+            "offset_missing",
+            "recovery_completed",
+            "recovery_may_be_incomplete",
+            "recovery_order_unknown",
+            "snapshot_repeated",
+        ])
+        .set("offset.gap.strategy", "stop");
     outbox.insert(1..=3);
     outbox.scene.create_slot();
     outbox.insert(4..=9);
@@ -22,7 +30,9 @@ fn new_topics_get_the_rows_that_the_slot_lacks_and_then_its_events() {
 
 #[test]
 fn topics_with_records_make_it_a_gap_unless_the_slot_has_every_row() {
-    let mut outbox = Outbox::new("no_offset").set("offset.gap.strategy", "stop");
+    let mut outbox = Outbox::new("no_offset")
+        .with_faults()
+        .set("offset.gap.strategy", "stop");
     outbox.deliver(1..=1);
     outbox.run(&["offsets", "reset"]).expect(0);
     outbox.scene.sql("delete from outbox");

@@ -187,14 +187,15 @@ fn a_table_that_is_rewritten_before_it_is_read_is_read_again() {
     let wait = "SELECT pg_advisory_lock_shared(1) FROM pg_replication_slots";
     let connector = scene.connector().set("database.initial.statements", wait);
     scene.sql("select pg_advisory_lock(1)");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("rewritten");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing("rewritten")
+        .allowing_codes(&["snapshot_repeated"]);
     let is_waiting = "select count(*) from pg_stat_activity
                       where application_name = 'walpost snapshot' and wait_event = 'advisory'";
     wait::until("the snapshot waits", wait::SOON, || {
         scene.number(is_waiting) == Some(1)
     });
     scene.sql("alter table outbox add z float default random(); select pg_advisory_unlock(1)");
-    walpost.allow_any_warning();
     walpost.wait_streaming();
     assert_eq!(scene.records("order").len(), 3);
 }

@@ -15,11 +15,7 @@ fn outbox(table: &str) -> Outbox {
 
 fn outbox_of(mut scene: Scene, table: &str) -> Outbox {
     scene.sql(table);
-    Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    }
+    Outbox::with(scene.connector(), scene)
 }
 
 fn unversioned(table: &str, events: impl IntoIterator<Item = i64>) -> String {
@@ -68,7 +64,8 @@ fn the_children_of_an_outbox_are_sorted_together_with_it() {
 
 #[test]
 fn a_sort_that_postgres_rejects_does_not_stop_the_snapshot() {
-    let mut outbox = outbox(&format!("create table outbox ({COLUMNS})"));
+    let mut outbox =
+        outbox(&format!("create table outbox ({COLUMNS})")).allowing_codes(&["snapshot_unsorted"]);
     let database = outbox.scene.name.clone();
     for setting in ["work_mem = '64kB'", "temp_file_limit = '512kB'"] {
         outbox

@@ -45,7 +45,12 @@ fn assert_off(outbox: &Outbox, reason: &str) -> Walpost {
 
 #[test]
 fn a_publication_that_lacks_insert_for_a_moment_is_noticed_but_earlier_rows_are_not_missing() {
-    let mut outbox = plain();
+    let mut outbox = plain().allowing_codes(&[
+        "events_missing",
+        "publication_mismatch",
+        "table_not_published",
+        "table_published_late",
+    ]);
     outbox.insert([1]);
     let mut walpost = outbox.start();
     outbox.insert([2]);

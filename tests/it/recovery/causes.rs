@@ -39,7 +39,11 @@ fn assert_outlasts_a_restart(outbox: &Outbox, why: &str) {
 
 #[test]
 fn a_comparison_replaces_the_cause_with_the_missing_events_which_outlast_a_restart() {
-    let mut outbox = with_unpublished_table(Outbox::new("causes").set("verify.interval.ms", "0"));
+    let mut outbox = with_unpublished_table(
+        Outbox::new("causes")
+            .allowing_codes(&["events_missing", "table_published_late"])
+            .set("verify.interval.ms", "0"),
+    );
     outbox.scene.sql(&insert("outbox2", [2]));
     // The deletes of another table do not matter.
     outbox.scene.sql("delete from outbox");
@@ -58,7 +62,9 @@ fn a_comparison_replaces_the_cause_with_the_missing_events_which_outlast_a_resta
 
 #[test]
 fn a_cause_that_has_lost_nothing_is_cleared_also_if_it_ends_during_a_restart() {
-    let outbox = with_unpublished_table(Outbox::new("causes"));
+    let outbox = with_unpublished_table(
+        Outbox::new("causes").allowing_codes(&["table_not_published", "table_published_late"]),
+    );
     let mut outbox = outbox.set("publication.autocreate.mode", "disabled");
     let mut walpost = outbox.spawn();
     wait_for(&mut walpost, |it| {
@@ -88,7 +94,10 @@ fn a_cause_that_has_lost_nothing_is_cleared_also_if_it_ends_during_a_restart() {
 
 #[test]
 fn a_cause_stays_if_its_rows_may_be_gone() {
-    let outbox = with_unpublished_table(Outbox::new("causes"));
+    let outbox = with_unpublished_table(
+        Outbox::new("causes")
+            .allowing_codes(&["rows_deleted_before_publication", "table_published_late"]),
+    );
     let sql = format!("{}; delete from outbox2", insert("outbox2", [2]));
     outbox.scene.connect().batch_execute(&sql).unwrap();
     assert_outlasts_a_restart(&outbox, "may have been deleted");
@@ -96,7 +105,8 @@ fn a_cause_stays_if_its_rows_may_be_gone() {
 
 #[test]
 fn a_cause_stays_if_its_rows_cannot_be_compared() {
-    let outbox = Outbox::on("causes", Postgres::private(&[]), "outbox.sql");
+    let outbox = Outbox::on("causes", Postgres::private(&[]), "outbox.sql")
+        .allowing_codes(&["table_published_late", "verification_failed"]);
     let mut outbox = with_unpublished_table(outbox).set("database.user", "reader");
     outbox.scene.sql(&insert("outbox2", [2]));
     outbox.scene.sql(&format!(
@@ -109,7 +119,11 @@ fn a_cause_stays_if_its_rows_cannot_be_compared() {
 
 #[test]
 fn a_dismissal_or_a_forced_recovery_ends_a_cause_whose_rows_may_be_gone() {
-    let mut outbox = with_unpublished_table(Outbox::new("causes"));
+    let mut outbox = with_unpublished_table(Outbox::new("causes").allowing_codes(&[
+        "rows_deleted_before_publication",
+        "table_not_published",
+        "table_published_late",
+    ]));
     let write = |outbox: &Outbox, table: &str| {
         let sql = format!("{}; delete from {table}", insert(table, [2]));
         outbox.scene.connect().batch_execute(&sql).unwrap();

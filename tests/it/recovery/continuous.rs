@@ -64,7 +64,7 @@ fn each_row_is_read_and_counted_once_also_across_a_restart() {
 
 #[test]
 fn an_open_transaction_holds_the_verified_time_but_hides_no_loss() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["events_missing", "publication_mismatch"]);
     let mut walpost = outbox.start();
     let mut open = outbox.scene.connect();
     let sql = format!("begin; savepoint orm; {}", insert("outbox", [1]));
@@ -104,7 +104,7 @@ fn a_paused_connector_has_pending_rows_but_none_missing() {
 
 #[test]
 fn a_missing_event_outlasts_a_restart_and_the_retention_until_it_is_resent_or_deleted() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["events_missing", "events_near_retention"]);
     let mut walpost = outbox.start();
     outbox.insert([1]);
     lose(&mut outbox, 2..=4);
@@ -157,7 +157,7 @@ fn a_row_that_was_counted_ahead_of_the_verified_time_is_not_counted_again_when_i
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn the_verified_time_waits_for_a_row_that_is_updated_during_a_run() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["outbox_row_updated"]);
     let pauses = Pauses::new();
     let run = pauses.at("verification_begins");
     let snapshot = pauses.at("verification_before_snapshot");
@@ -203,7 +203,7 @@ fn marking_and_rewrites_neither_raise_an_alarm_nor_count_an_event_twice() {
 
 #[test]
 fn an_edit_or_a_changed_transform_leaves_only_rows_without_a_verdict_unknown() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["outbox_row_updated"]);
     (outbox.scene).sql("alter table outbox drop id, drop created_at, add id bigserial primary key");
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
@@ -227,7 +227,7 @@ fn an_edit_or_a_changed_transform_leaves_only_rows_without_a_verdict_unknown() {
     assert_eq!(proven(&mut walpost), "verified 3, may_be_edited 1");
     walpost.stop();
 
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["events_missing"]);
     let mut walpost = outbox.start();
     through_now(&mut walpost);
     walpost.stop();
@@ -246,8 +246,9 @@ fn an_edit_or_a_changed_transform_leaves_only_rows_without_a_verdict_unknown() {
 #[test]
 fn a_crash_that_resets_the_statistics_makes_no_edited_row_missing() {
     let postgres = Postgres::private(&[]);
-    let mut outbox =
-        Outbox::on("continuous", postgres, "outbox.sql").set("verify.interval.ms", "100");
+    let mut outbox = Outbox::on("continuous", postgres, "outbox.sql")
+        .with_faults()
+        .set("verify.interval.ms", "100");
     (outbox.scene).sql("alter table outbox drop id, drop created_at, add id bigserial primary key");
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
@@ -274,7 +275,11 @@ fn a_crash_that_resets_the_statistics_makes_no_edited_row_missing() {
 
 /// Debezium's table, whose first records have expired.
 fn aged_without_time_column() -> (Outbox, Walpost) {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&[
+        "events_missing",
+        "outbox_row_updated",
+        "publication_mismatch",
+    ]);
     outbox.scene.sql("alter table outbox drop created_at");
     let mut walpost = outbox.start();
     outbox.insert(1..=5);
@@ -351,7 +356,7 @@ fn a_row_that_an_update_gives_another_topic_or_key_is_not_missing() {
         ("", "aggregatetype = 'other'"),
         (serial, "aggregateid = 'other'"),
     ] {
-        let mut outbox = verifying();
+        let mut outbox = verifying().allowing_codes(&["outbox_row_updated"]);
         outbox.scene.sql(table);
         outbox
             .scene
@@ -369,7 +374,7 @@ fn a_row_that_an_update_gives_another_topic_or_key_is_not_missing() {
 
 #[test]
 fn a_record_with_the_id_of_an_edited_row_stands_for_it_unless_it_is_older() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["events_missing", "outbox_row_updated"]);
     (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
@@ -441,7 +446,7 @@ fn rows_that_were_updated_or_dropped_explain_no_later_delete() {
         ("", "update outbox set type = 'U'"),
         (partitioned, "drop table old"),
     ] {
-        let mut outbox = verifying();
+        let mut outbox = verifying().allowing_codes(&["outbox_row_updated"]);
         if !table.is_empty() {
             outbox
                 .scene
@@ -471,7 +476,7 @@ fn rows_that_were_updated_or_dropped_explain_no_later_delete() {
 
 #[test]
 fn rows_from_before_compaction_was_turned_off_are_not_missing() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["events_missing"]);
     let policy = |policy| [("cleanup.policy", policy)];
     (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &policy("compact"));
     let mut walpost = outbox.start();
@@ -493,7 +498,7 @@ fn rows_from_before_compaction_was_turned_off_are_not_missing() {
 
 #[test]
 fn a_deleted_topic_is_compared_again() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
     assert_eq!(proven(&mut walpost), "verified 3");
@@ -526,7 +531,9 @@ fn tables_that_the_publication_does_not_choose_are_not_compared() {
 
 #[test]
 fn dead_lettered_events_are_verified_also_while_they_are_replayed() {
-    let outbox = verifying().set("errors.tolerance", "all");
+    let outbox = verifying()
+        .allowing_codes(&["event_dead_lettered"])
+        .set("errors.tolerance", "all");
     let letters = outbox.scene.topic("dead");
     let mut outbox = (outbox.set("errors.deadletterqueue.topic.name", &letters))
         .set("errors.deadletterqueue.topic.replication.factor", "1");
@@ -547,7 +554,13 @@ fn dead_lettered_events_are_verified_also_while_they_are_replayed() {
 
 #[test]
 fn rows_that_a_recovery_is_about_to_publish_raise_no_alarm() {
-    let mut outbox = verifying().set("table.include.list", "public.outbox.*");
+    let mut outbox = verifying()
+        .allowing_codes(&[
+            "recovery_completed",
+            "table_not_published",
+            "table_published_late",
+        ])
+        .set("table.include.list", "public.outbox.*");
     let mut walpost = outbox.start();
     outbox.insert([1]);
     assert_eq!(proven(&mut walpost), "verified 1");
@@ -568,7 +581,7 @@ fn rows_that_a_recovery_is_about_to_publish_raise_no_alarm() {
 #[test]
 fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
     weight::heavy();
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
     outbox
         .scene
@@ -594,6 +607,7 @@ fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
 #[test]
 fn a_discarded_event_is_not_counted_as_verified_in_kafka() {
     let mut outbox = verifying()
+        .allowing_codes(&["event_dead_lettered"])
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.replication.factor", "1");
     let letters = outbox.scene.topic("dead");
@@ -623,6 +637,7 @@ fn a_discarded_event_is_not_counted_as_verified_in_kafka() {
 #[test]
 fn a_replayed_event_is_no_longer_noted_as_dead_lettered() {
     let mut outbox = verifying()
+        .allowing_codes(&["event_dead_lettered"])
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.replication.factor", "1");
     let letters = outbox.scene.topic("dead");

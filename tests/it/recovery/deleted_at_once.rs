@@ -35,7 +35,9 @@ fn dismiss_possible_loss(outbox: &Outbox, walpost: &mut Walpost) {
 
 #[test]
 fn deleted_rows_leave_a_possible_loss_instead_of_a_stop_and_a_resent_row_does_not() {
-    let mut outbox = Outbox::on("vanish", Postgres::at_least(15, &[]), "outbox.sql").plain();
+    let mut outbox = Outbox::on("vanish", Postgres::at_least(15, &[]), "outbox.sql")
+        .with_faults()
+        .plain();
     // The restart precedes the first verification.
     outbox.deliver(1..=2);
     outbox = outbox.set("verify.interval.ms", "3600000");
@@ -103,7 +105,7 @@ fn deleted_rows_leave_a_possible_loss_instead_of_a_stop_and_a_resent_row_does_no
 #[test]
 fn the_events_of_a_recreated_slot_follow_those_of_the_gap() {
     for exactly_once in [false, true] {
-        let mut outbox = Outbox::new("recreated");
+        let mut outbox = Outbox::new("recreated").with_faults();
         outbox.worker = outbox.scene.worker_for(exactly_once);
         outbox.deliver(1..=3);
         outbox.scene.drop_slot();
@@ -121,7 +123,9 @@ fn the_events_of_a_recreated_slot_follow_those_of_the_gap() {
 #[test]
 fn a_copy_that_was_promoted_while_the_original_ran_is_not_recovered_automatically() {
     let primary = Postgres::primary(15, &[]);
-    let mut outbox = Outbox::on("clone", Arc::clone(&primary), "outbox.sql").plain();
+    let mut outbox = Outbox::on("clone", Arc::clone(&primary), "outbox.sql")
+        .with_faults()
+        .plain();
     outbox.deliver(1..=3);
     let clone = primary.standby(&[]);
     wait_replayed(&mut outbox.scene, &clone);

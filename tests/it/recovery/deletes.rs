@@ -32,7 +32,7 @@ pub(super) fn delete(outbox: &mut Outbox, table: &str, sql: &str) {
 
 #[test]
 fn the_cutoff_of_the_outbox_excuses_no_delete_of_another_table() {
-    let mut outbox = two_tables(Postgres::at_least(15, &[]));
+    let mut outbox = two_tables(Postgres::at_least(15, &[])).with_faults();
     let mut walpost = outbox.start();
     outbox.insert([1]);
     outbox.scene.sql(&insert("outbox2", [2]));
@@ -68,7 +68,9 @@ fn fail_over(outbox: &mut Outbox) {
 #[test]
 fn a_failover_while_idle_leaves_a_possible_loss_only_if_the_offset_has_recorded_deletes() {
     for has_deletes in [false, true] {
-        let mut outbox = Outbox::on("deletes", Postgres::primary(15, &[]), "outbox.sql").plain();
+        let mut outbox = Outbox::on("deletes", Postgres::primary(15, &[]), "outbox.sql")
+            .with_faults()
+            .plain();
         outbox.deliver(1..=2);
         if has_deletes {
             let sql = "delete from outbox where version = 1";
@@ -87,7 +89,9 @@ fn a_failover_while_idle_leaves_a_possible_loss_only_if_the_offset_has_recorded_
 
 #[test]
 fn a_long_transaction_leaves_a_possible_loss_because_its_session_reports_no_delete() {
-    let mut outbox = Outbox::on("deletes", Postgres::at_least(15, &[]), "outbox.sql").plain();
+    let mut outbox = Outbox::on("deletes", Postgres::at_least(15, &[]), "outbox.sql")
+        .with_faults()
+        .plain();
     outbox.deliver(1..=1);
     outbox.scene.drop_slot();
     outbox.insert(2..=3);
@@ -106,7 +110,7 @@ fn a_long_transaction_leaves_a_possible_loss_because_its_session_reports_no_dele
 #[test]
 fn a_cutoff_excuses_only_the_deletes_of_the_cleanup() {
     const UNCOUNTED: &str = "that sql/cleanup.sql has not counted";
-    let mut outbox = Outbox::on("deletes", Postgres::at_least(15, &[]), "outbox.sql");
+    let mut outbox = Outbox::on("deletes", Postgres::at_least(15, &[]), "outbox.sql").with_faults();
     outbox.scene.sql(&scene::file("cleanup.sql"));
     // A delete from before the gap is no obstacle.
     at_once(&mut outbox, 9);
@@ -131,7 +135,8 @@ fn a_cutoff_excuses_only_the_deletes_of_the_cleanup() {
 
 #[test]
 fn a_cutoff_excuses_no_truncation() {
-    let mut outbox = Outbox::on("deletes", Postgres::shared_at_least(15), "outbox.sql");
+    let mut outbox =
+        Outbox::on("deletes", Postgres::shared_at_least(15), "outbox.sql").with_faults();
     outbox.scene.sql(&scene::file("cleanup.sql"));
     let mut walpost = outbox.start();
     outbox.insert([1]);
@@ -173,7 +178,7 @@ fn a_truncated_table_explains_no_delete_of_another_table_to_background_verificat
 
 /// Delivers what `write` inserts, then replaces the offset with one of Debezium's, and loses the slot.
 fn taken_over(write: impl FnOnce(&mut Outbox)) -> Outbox {
-    let mut outbox = Outbox::new("deletes");
+    let mut outbox = Outbox::new("deletes").with_faults();
     let mut walpost = outbox.start();
     write(&mut outbox);
     outbox.catch_up();
@@ -237,7 +242,13 @@ fn with_debeziums_offset_the_row_of_the_last_record_is_evidence() {
 
 #[test]
 fn a_late_table_whose_first_row_was_just_deleted_keeps_its_event() {
-    let mut outbox = Outbox::new("deletes").set("table.include.list", "public.outbox.*");
+    let mut outbox = Outbox::new("deletes")
+        .allowing_codes(&[
+            "recovery_rejected",
+            "rows_deleted_before_publication",
+            "table_published_late",
+        ])
+        .set("table.include.list", "public.outbox.*");
     outbox.deliver(1..=1);
     (outbox.scene).sql("create table outbox2 (like outbox including all)");
     let mut writer = outbox.scene.connect();

@@ -20,6 +20,7 @@ fn records_of_both_forms_are_found() {
     let sequence_ids = "alter table outbox drop id, add id bigserial primary key";
     for migration in [sequence_ids, "select 'UUIDs'"] {
         let mut outbox = Outbox::new("expansion")
+            .with_faults()
             .set(
                 "value.converter",
                 "org.apache.kafka.connect.json.JsonConverter",

@@ -22,8 +22,9 @@ fn restart_postgres(outbox: &mut Outbox, walpost: &mut Walpost) {
 
 #[test]
 fn neither_a_migration_nor_a_converter_nor_a_restart_questions_a_verdict() {
-    let mut outbox =
-        Outbox::on("final", Postgres::private(&[]), "outbox.sql").set("verify.interval.ms", "100");
+    let mut outbox = Outbox::on("final", Postgres::private(&[]), "outbox.sql")
+        .with_faults()
+        .set("verify.interval.ms", "100");
     outbox
         .scene
         .sql("alter table outbox drop id, drop created_at, drop seq, add id bigserial primary key");
@@ -83,7 +84,7 @@ fn a_delete_that_is_rolled_back_and_a_rewrite_leave_every_row_verified() {
 
 #[test]
 fn a_lost_row_with_an_old_time_does_not_pass_for_an_updated_one() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().allowing_codes(&["events_missing", "outbox_row_updated"]);
     let mut walpost = outbox.start();
     outbox.insert(1..=5);
     assert_eq!(proven(&mut walpost), "verified 5");
@@ -100,6 +101,11 @@ fn a_lost_row_with_an_old_time_does_not_pass_for_an_updated_one() {
 #[test]
 fn rows_that_a_row_filter_has_hidden_are_not_missing_after_an_update() {
     let mut outbox = Outbox::on("filter", Postgres::at_least(15, &[]), "outbox.sql")
+        .allowing_codes(&[
+            "outbox_row_updated",
+            "recovery_completed",
+            "table_published_late",
+        ])
         .set("verify.interval.ms", "100")
         .set("column.rule.mismatch.accept.list", "public.outbox");
     let name = outbox.scene.name.clone();
@@ -119,7 +125,9 @@ fn rows_that_a_row_filter_has_hidden_are_not_missing_after_an_update() {
 
 #[test]
 fn the_proof_begins_with_the_backlog_of_the_first_stream_that_verifies() {
-    let mut outbox = Outbox::new("final").set("verify.interval.ms", "0");
+    let mut outbox = Outbox::new("final")
+        .allowing_codes(&["events_missing"])
+        .set("verify.interval.ms", "0");
     let mut walpost = outbox.start();
     outbox.insert([1]);
     lose(&mut outbox, [2]);
@@ -196,6 +204,7 @@ fn an_unreadable_topic_leaves_only_its_own_new_rows_unverified() {
         Scene::bare("final", Postgres::shared(), kafka),
         "outbox.sql",
     )
+    .with_faults()
     .set("verify.interval.ms", "100");
     let kafka = &outbox.scene.kafka.clone();
     outbox.worker = outbox

@@ -27,11 +27,7 @@ pub(super) fn initialized(postgres: Arc<Postgres>, kafka: Arc<Kafka>) -> Outbox 
         .set("slot.name", &scene.name)
         .router("route.topic.replacement", &topic)
         .set("verify.interval.ms", "1000");
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene)
 }
 
 fn publication(outbox: &mut Outbox) -> String {
@@ -71,6 +67,17 @@ pub(crate) fn assert_named(outbox: &Outbox, walpost: &mut Walpost, missing: u64)
 #[test]
 fn rows_that_postgres_does_not_send() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::shared())
+        .allowing_codes(&[
+            "events_missing",
+            "publication_mismatch",
+            "recovery_completed",
+            "recovery_order_unknown",
+            "recovery_rejected",
+            "rows_deleted_before_publication",
+            "table_not_published",
+            "table_partition_unsent",
+            "table_published_late",
+        ])
         .set("table.include.list", "public.outbox.*");
     let name = publication(&mut outbox);
     outbox.scene.sql(&format!(
@@ -107,6 +114,7 @@ fn rows_that_postgres_does_not_send() {
 #[test]
 fn a_table_that_a_publication_for_all_tables_excepts() {
     let mut outbox = initialized(Postgres::at_least(19, &[]), Kafka::shared())
+        .allowing_codes(&["events_missing", "table_not_published"])
         .set("table.include.list", "public.outbox.*");
     let name = publication(&mut outbox);
     outbox.scene.sql(&format!(
@@ -126,6 +134,7 @@ fn a_table_that_a_publication_for_all_tables_excepts() {
 #[test]
 fn settings_and_commands_that_discard_events() {
     let mut outbox = initialized(Postgres::private(&[]), Kafka::shared())
+        .with_faults()
         .set("table.include.list", "public.outbox.*")
         .set("offset.mismatch.strategy", "trust_slot");
     outbox.connector = outbox.connector.without("offset.gap.strategy");
@@ -175,7 +184,7 @@ fn settings_and_commands_that_discard_events() {
 
 #[test]
 fn a_restore_from_a_disk_snapshot() {
-    let mut outbox = initialized(Postgres::private(&[]), Kafka::shared());
+    let mut outbox = initialized(Postgres::private(&[]), Kafka::shared()).with_faults();
     outbox.connector = outbox.connector.stopping_at_gaps();
     let postgres = Arc::clone(&outbox.scene.postgres);
     let write_much =
@@ -203,7 +212,8 @@ fn a_restore_from_a_disk_snapshot() {
 
 #[test]
 fn kafka_loses_acknowledged_records() {
-    let mut outbox = initialized(Postgres::private(&[]), Kafka::start(&Options::default()));
+    let mut outbox =
+        initialized(Postgres::private(&[]), Kafka::start(&Options::default())).with_faults();
     let (kafka, topic) = (Arc::clone(&outbox.scene.kafka), outbox.topic());
     kafka.create_topic(&topic, 1, &[]);
     verified(&mut outbox, 1..=3).stop();

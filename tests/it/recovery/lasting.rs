@@ -81,9 +81,9 @@ fn alter_publication(outbox: &Outbox, action: &str) -> String {
 #[test]
 fn a_row_that_was_deleted_outside_the_publication_is_reported_until_a_dismissal() {
     for mut outbox in [
-        plain(),
-        plain().set("verify.interval.ms", "0"),
-        plain().set("verify.interval.ms", "1000"),
+        plain().with_faults(),
+        plain().with_faults().set("verify.interval.ms", "0"),
+        plain().with_faults().set("verify.interval.ms", "1000"),
     ] {
         let mut walpost = outbox.start();
         wait_well(&mut walpost);
@@ -104,6 +104,11 @@ fn a_row_that_was_deleted_outside_the_publication_is_reported_until_a_dismissal(
 #[test]
 fn deletes_that_were_noticed_before_a_restart_count_when_the_table_returns_to_the_publication() {
     let mut outbox = plain()
+        .allowing_codes(&[
+            "rows_deleted_before_publication",
+            "table_not_published",
+            "table_published_late",
+        ])
         .set("verify.interval.ms", "1000")
         .set("table.include.list", "public.outbox");
     outbox.start().stop();
@@ -125,7 +130,9 @@ fn deletes_that_were_noticed_before_a_restart_count_when_the_table_returns_to_th
 
 #[test]
 fn a_possible_loss_outlasts_an_interrupted_snapshot_and_needs_its_table() {
-    let mut outbox = plain().set("table.include.list", "public.outbox.*");
+    let mut outbox = plain()
+        .with_faults()
+        .set("table.include.list", "public.outbox.*");
     outbox.deliver(1..=1);
     outbox
         .scene
@@ -151,7 +158,7 @@ fn a_possible_loss_outlasts_an_interrupted_snapshot_and_needs_its_table() {
 
 #[test]
 fn a_skipped_event_is_reported_until_a_dismissal() {
-    let mut outbox = plain().set("errors.tolerance", "all");
+    let mut outbox = plain().with_faults().set("errors.tolerance", "all");
     let mut walpost = outbox.start();
     outbox.scene.sql(
         "insert into outbox (aggregatetype, aggregateid, type, payload, version)

@@ -47,6 +47,7 @@ fn confirm_second_sinks(outbox: &Outbox, sinks: &[&Connector]) {
 #[test]
 fn each_event_of_a_key_has_its_state_and_records_also_without_a_row() {
     let mut outbox = Outbox::new("locate")
+        .with_faults()
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.replication.factor", "1")
         .set(
@@ -237,7 +238,12 @@ fn each_sink_reports_its_own_state() {
         .create_topic(&outbox.topic(), 1, &append_time);
     confirm_second_sinks(&outbox, &[&ordered, &tolerant]);
     let running = [&outbox.connector, &ordered, &tolerant];
-    let mut walpost = Walpost::start(&outbox.worker, &running).allowing_any_warning();
+    let mut walpost = Walpost::start(&outbox.worker, &running).allowing_codes(&[
+        "event_dead_lettered",
+        "event_dropped",
+        "sink_records_mismatch",
+        "sink_version_awaited",
+    ]);
     wait::until("both sinks have read version 3", wait::SOON, || {
         let sql = "select (select count(*) from effect) + (select count(*) from inbox_waiting)";
         outbox.scene.number(sql) == Some(4)

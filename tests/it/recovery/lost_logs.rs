@@ -14,7 +14,7 @@ fn has_no_cause(status: &Value) -> bool {
 
 #[test]
 fn the_keys_of_a_recreated_compacted_topic_are_missing_until_they_are_repaired() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     outbox
         .scene
         .kafka
@@ -48,7 +48,7 @@ fn the_keys_of_a_recreated_compacted_topic_are_missing_until_they_are_repaired()
 
 #[test]
 fn a_complete_copy_raises_no_alarm_and_an_incomplete_one_stays_a_cause_until_a_dismissal() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
     let mut walpost = outbox.start();
     outbox.insert(1..=2);
@@ -105,7 +105,7 @@ fn a_complete_copy_raises_no_alarm_and_an_incomplete_one_stays_a_cause_until_a_d
 
 #[test]
 fn a_copy_without_a_deleted_key_raises_no_alarm() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     outbox.connector = outbox
         .connector
         .router("route.tombstone.on.empty.payload", "true");
@@ -135,7 +135,7 @@ fn a_copy_without_a_deleted_key_raises_no_alarm() {
 
 #[test]
 fn a_copy_without_older_records_is_a_cause_also_after_the_routing_has_changed() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
     let mut walpost = outbox.start();
     outbox.insert(1..=2);
@@ -157,7 +157,7 @@ fn a_copy_without_older_records_is_a_cause_also_after_the_routing_has_changed() 
 
 #[test]
 fn a_topic_whose_read_position_does_not_fit_into_the_offset_is_still_watched() {
-    let mut outbox = verifying();
+    let mut outbox = verifying().with_faults();
     outbox.scene.kafka.create_topic(&outbox.topic(), 129, &[]);
     let mut walpost = outbox.start();
     outbox.insert(1..=2);
@@ -176,6 +176,7 @@ fn a_topic_whose_read_position_does_not_fit_into_the_offset_is_still_watched() {
 fn marked_rows_of_a_lost_log_are_missing_although_another_producer_shares_the_topic() {
     let mark = "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)";
     let mut outbox = verifying()
+        .with_faults()
         .set("mark.sent.statement", mark)
         .set("mark.unsent.condition", "sent_at IS NULL");
     outbox

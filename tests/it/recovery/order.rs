@@ -55,7 +55,7 @@ fn resend(outbox: &mut Outbox, n: i64) {
 
 #[test]
 fn a_recovery_stops_if_it_cannot_know_the_last_event_of_a_compacted_key() {
-    let mut outbox = with_gap(Outbox::new("order"), "compact");
+    let mut outbox = with_gap(Outbox::new("order").with_faults(), "compact");
     overlap(&mut outbox, "null");
     outbox.insert([4]);
     outbox.spawn().expect_exit(3, &UNKNOWN_ORDER);
@@ -73,7 +73,7 @@ fn a_recovery_stops_if_it_cannot_know_the_last_event_of_a_compacted_key() {
 
 #[test]
 fn on_any_topic_the_events_of_several_transactions_need_evidence_or_force() {
-    let mut outbox = with_gap(Outbox::new("order"), "delete");
+    let mut outbox = with_gap(Outbox::new("order").with_faults(), "delete");
     overlap(&mut outbox, "null");
     outbox.spawn().expect_exit(3, &UNKNOWN_ORDER);
     let refused = outbox.run(&["recover"]).expect(3);
@@ -96,6 +96,7 @@ fn on_any_topic_the_events_of_several_transactions_need_evidence_or_force() {
 fn marking_other_rows_leaves_an_unsent_row_its_commit_timestamp() {
     let statement = "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)";
     let mut outbox = with_commit_times()
+        .with_faults()
         .set("mark.sent.statement", statement)
         .set("mark.unsent.condition", "sent_at IS NULL");
     outbox
@@ -167,7 +168,7 @@ fn the_commit_timestamp_of_an_update_stops_a_recovery() {
         ("delete", Some("drop seq cascade")),
         ("delete", Some("drop seq cascade, drop created_at cascade")),
     ] {
-        let mut outbox = with_gap(with_commit_times(), policy);
+        let mut outbox = with_gap(with_commit_times().with_faults(), policy);
         if let Some(dropped) = dropped {
             outbox.scene.sql(&format!("alter table outbox {dropped}"));
         }
@@ -183,7 +184,7 @@ fn the_commit_timestamp_of_an_update_stops_a_recovery() {
 
 #[test]
 fn a_stop_names_the_updates_that_commit_timestamps_cannot_order() {
-    let mut outbox = with_gap(with_commit_times(), "delete");
+    let mut outbox = with_gap(with_commit_times().with_faults(), "delete");
     outbox.scene.sql(&event(6, "null"));
     outbox.scene.sql(&event(9, "null"));
     outbox.scene.sql("update outbox set type = 'U'");
@@ -197,6 +198,7 @@ fn a_stop_names_the_updates_that_commit_timestamps_cannot_order() {
 #[test]
 fn a_topic_that_the_recovery_would_create_with_compaction_counts_as_compacted() {
     let mut outbox = Outbox::new("order")
+        .with_faults()
         .set("outbox.sequence.column", "seq")
         .set("topic.creation.default.partitions", "1")
         .set("topic.creation.default.replication.factor", "1");
@@ -215,7 +217,9 @@ fn a_topic_that_the_broker_would_create_with_compaction_counts_as_compacted() {
         ..Options::default()
     });
     let scene = Scene::bare("order", Postgres::shared(), kafka);
-    let mut outbox = Outbox::in_scene(scene, "outbox.sql").set("outbox.sequence.column", "seq");
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql")
+        .with_faults()
+        .set("outbox.sequence.column", "seq");
     outbox.start().stop();
     outbox.scene.drop_slot();
     overlap(&mut outbox, "null");
@@ -231,7 +235,7 @@ fn a_topic_that_the_broker_would_create_with_compaction_counts_as_compacted() {
 
 #[test]
 fn a_repair_leaves_out_the_events_of_a_compacted_key_whose_order_is_unknown() {
-    let mut outbox = with_policy(Outbox::new("order"), "compact");
+    let mut outbox = with_policy(Outbox::new("order").with_faults(), "compact");
     overlap(&mut outbox, "null");
     outbox.lose(4..=4);
     outbox.deliver(5..=5);
@@ -250,7 +254,7 @@ fn a_repair_leaves_out_the_events_of_a_compacted_key_whose_order_is_unknown() {
 #[test]
 fn a_lower_version_leaves_no_row_out() {
     for policy in ["compact", "delete"] {
-        let mut outbox = with_gap(configured(Outbox::new("order")), policy);
+        let mut outbox = with_gap(configured(Outbox::new("order").with_faults()), policy);
         outbox.scene.sql(&event(6, "1"));
         outbox.scene.sql(&event(9, "2"));
         outbox.run(&["recover"]).expect(0).says(&[CONTRADICTED]);

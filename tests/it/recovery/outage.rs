@@ -18,7 +18,7 @@ fn bootstrap_through_relay(outbox: &mut Outbox) -> Relay {
 #[test]
 fn a_slot_that_is_invalidated_during_an_outage_is_recovered_after_it() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
-    let mut outbox = Outbox::on("outage", postgres, "outbox.sql");
+    let mut outbox = Outbox::on("outage", postgres, "outbox.sql").with_faults();
     let relay = bootstrap_through_relay(&mut outbox);
     outbox.deliver(1..=1);
     relay.set(Weather::Down);
@@ -39,7 +39,9 @@ fn a_slot_that_is_invalidated_during_an_outage_is_recovered_after_it() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_verification_that_waits_for_kafka_blocks_no_migration() {
-    let mut outbox = Outbox::new("outage").set("verify.interval.ms", "100");
+    let mut outbox = Outbox::new("outage")
+        .with_faults()
+        .set("verify.interval.ms", "100");
     let relay = bootstrap_through_relay(&mut outbox);
     let pauses = Pauses::new();
     let mut walpost = outbox.spawn_with(&pauses);
@@ -63,7 +65,7 @@ fn a_verification_that_waits_for_kafka_blocks_no_migration() {
 
 #[test]
 fn a_verification_that_is_still_reading_yields_to_a_migration() {
-    let mut outbox = Outbox::new("outage");
+    let mut outbox = Outbox::new("outage").with_faults();
     outbox.deliver(1..=1);
     // The condition is evaluated only if a record is absent.
     outbox.lose(2..=2);

@@ -47,7 +47,7 @@ fn last_line(text: &str) -> &str {
 
 #[test]
 fn verify_names_what_it_has_compared_and_its_advice_covers_the_same_rows() {
-    let mut outbox = Outbox::new("output");
+    let mut outbox = Outbox::new("output").with_faults();
     (outbox.scene)
         .sql("alter table outbox alter created_at set default now() - interval '3 hours'");
     outbox.deliver(1..=2);
@@ -95,7 +95,7 @@ fn verify_names_what_it_has_compared_and_its_advice_covers_the_same_rows() {
 
 #[test]
 fn a_gap_fails_verification_even_without_a_missing_event() {
-    let mut outbox = Outbox::new("output");
+    let mut outbox = Outbox::new("output").with_faults();
     outbox.deliver(1..=2);
     outbox.scene.drop_slot();
     let result = run_with_odd_names(&outbox, &["verify"]).expect(3);

@@ -39,7 +39,7 @@ fn reasons(result: &Value) -> Vec<&str> {
 #[test]
 fn a_witness_from_a_savepoint_hides_no_row_of_an_aged_topic() {
     for exactly_once in [false, true] {
-        let mut outbox = undated(&[]);
+        let mut outbox = undated(&[]).with_faults();
         outbox.worker = outbox.scene.worker_for(exactly_once);
         outbox.deliver(10..=12);
         outbox.expire();
@@ -52,7 +52,7 @@ fn a_witness_from_a_savepoint_hides_no_row_of_an_aged_topic() {
 
 #[test]
 fn without_a_horizon_a_lower_transaction_id_is_no_earlier_commit() {
-    let mut outbox = undated(&[]);
+    let mut outbox = undated(&[]).with_faults();
     overlap(&mut outbox, 1, &insert("outbox", [2]), Outbox::skip_backlog);
     outbox.run(&["recover"]).expect(0);
     outbox.assert_exactly(1..=2);
@@ -60,7 +60,7 @@ fn without_a_horizon_a_lower_transaction_id_is_no_earlier_commit() {
 
 #[test]
 fn on_a_compacted_topic_the_last_commit_wins_unless_another_producer_may_be_later() {
-    let mut outbox = undated(&[("cleanup.policy", "compact")]);
+    let mut outbox = undated(&[("cleanup.policy", "compact")]).with_faults();
     overlap(&mut outbox, 3, &insert("outbox", [6]), |_| {});
     outbox.run(&["recover"]).expect(0);
     outbox.assert_exactly([6, 3]);
@@ -81,7 +81,7 @@ fn on_a_compacted_topic_the_last_commit_wins_unless_another_producer_may_be_late
 
 #[test]
 fn exactly_once_delivery_stops_at_a_possible_duplicate() {
-    let mut outbox = undated(&[]);
+    let mut outbox = undated(&[]).with_faults();
     outbox.worker = outbox.scene.worker_for(true);
     let sql = format!(
         "begin; savepoint s; {}; savepoint t; {}; commit",
@@ -100,12 +100,15 @@ fn exactly_once_delivery_stops_at_a_possible_duplicate() {
 
 #[test]
 fn end_offsets_prove_a_loss_where_timestamps_cannot() {
-    let mut with_column = Outbox::new("proof");
+    let mut with_column = Outbox::new("proof").with_faults();
     with_column.connector =
         (with_column.connector).router("table.field.event.timestamp", "created_at");
     with_column.worker = with_column.scene.worker_for(true);
     (with_column.scene.kafka).create_topic(&with_column.topic(), 1, &[]);
-    for mut outbox in [with_column, undated(&[("retention.ms", "86400000")])] {
+    for mut outbox in [
+        with_column,
+        undated(&[("retention.ms", "86400000")]).with_faults(),
+    ] {
         // Its first horizon dates the rows that follow.
         outbox.start().stop();
         outbox.deliver(1..=3);
@@ -130,7 +133,7 @@ fn end_offsets_prove_a_loss_where_timestamps_cannot() {
 
 #[test]
 fn rows_that_had_expired_before_their_topic_was_moved_are_not_repaired() {
-    let mut outbox = Outbox::new("proof");
+    let mut outbox = Outbox::new("proof").allowing_codes(&["outbox_row_updated"]);
     (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &[]);
     outbox.deliver(1..=3);
     (outbox.scene)
@@ -149,7 +152,7 @@ fn rows_that_had_expired_before_their_topic_was_moved_are_not_repaired() {
 #[test]
 fn a_topic_that_is_briefly_unknown_is_not_empty() {
     const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
-    let mut outbox = Outbox::new("proof");
+    let mut outbox = Outbox::new("proof").with_faults();
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
     outbox.insert([4]);

@@ -37,7 +37,7 @@ fn servers() -> [Arc<Postgres>; 2] {
 #[test]
 fn one_recovery_passes_a_recreated_publication() {
     for (postgres, members) in servers().into_iter().zip(["table outbox", "all tables"]) {
-        let mut outbox = published(postgres, members, "stop");
+        let mut outbox = published(postgres, members, "stop").with_faults();
         recreate_publication(&mut outbox, members);
         outbox.run(&["verify"]).expect(3).says(&[GAP]);
         for words in [&["recover", "--dry-run"][..], &["recover"]] {
@@ -54,7 +54,7 @@ fn one_recovery_passes_a_recreated_publication() {
 #[test]
 fn the_stream_stops_at_a_dropped_publication_with_advice_that_works() {
     for postgres in servers() {
-        let mut outbox = published(postgres, "table outbox", "stop");
+        let mut outbox = published(postgres, "table outbox", "stop").with_faults();
         recreate_publication(&mut outbox, "table outbox");
         outbox.run(&["check"]).expect(3).says(&[GAP]);
         let recovering = outbox
@@ -75,7 +75,7 @@ fn the_stream_stops_at_a_dropped_publication_with_advice_that_works() {
 #[test]
 fn a_publication_that_is_recreated_under_the_stream_is_recovered_automatically() {
     for (members, exactly_once) in [("table outbox", true), ("all tables", false)] {
-        let mut outbox = published(Postgres::shared(), members, "recover");
+        let mut outbox = published(Postgres::shared(), members, "recover").with_faults();
         outbox.worker = outbox.scene.worker_for(exactly_once);
         let mut walpost = outbox.start();
         // The next attempt must find the new publication.
@@ -92,8 +92,9 @@ fn a_publication_that_is_recreated_under_the_stream_is_recovered_automatically()
 
 #[test]
 fn a_needed_snapshot_passes_a_recreated_publication() {
-    let mut outbox =
-        published(Postgres::shared(), "table outbox", "stop").set("snapshot.mode", "when_needed");
+    let mut outbox = published(Postgres::shared(), "table outbox", "stop")
+        .with_faults()
+        .set("snapshot.mode", "when_needed");
     recreate_publication(&mut outbox, "table outbox");
     outbox
         .run(&["check"])
@@ -123,7 +124,8 @@ fn a_publication_that_one_transaction_replaces_leaves_no_gap() {
 #[test]
 fn rows_that_a_process_with_the_old_table_list_has_passed_are_reported_and_repaired() {
     for members in ["table outbox", "all tables"] {
-        let mut outbox = published(Postgres::private(&[]), members, "stop");
+        let mut outbox = published(Postgres::private(&[]), members, "stop")
+            .allowing_codes(&["table_published_late"]);
         let name = outbox.scene.name.clone();
         let mut walpost = outbox.start();
         outbox.scene.sql(&create("outbox2"));
@@ -208,7 +210,7 @@ fn a_table_that_a_subtransaction_creates_or_publishes_is_not_late() {
 
 #[test]
 fn a_table_with_rows_from_before_a_subtransaction_published_it_is_late() {
-    let mut outbox = tenants();
+    let mut outbox = tenants().allowing_codes(&["recovery_completed", "table_published_late"]);
     let (mut walpost, add) = start_with_publication(&mut outbox);
     walpost.stop();
     let publish = |table| in_exception_block(&add(table));
@@ -238,7 +240,9 @@ fn a_table_with_rows_from_before_a_subtransaction_published_it_is_late() {
 
 #[test]
 fn a_table_is_late_if_an_earlier_write_cannot_be_ruled_out() {
-    let mut outbox = tenants().set("offset.gap.strategy", "stop");
+    let mut outbox = tenants()
+        .allowing_codes(&["rows_deleted_before_publication", "table_published_late"])
+        .set("offset.gap.strategy", "stop");
     let (mut walpost, add) = start_with_publication(&mut outbox);
     walpost.stop();
     outbox.scene.sql(&(create("outbox1") + &create("outbox2")));

@@ -72,7 +72,7 @@ fn recreate_slot(outbox: &mut Outbox) {
 #[test]
 fn a_missing_or_recreated_slot_is_recovered_in_version_order_in_both_modes() {
     for exactly_once in [false, true] {
-        let mut outbox = Outbox::new("recover");
+        let mut outbox = Outbox::new("recover").with_faults();
         outbox.worker = outbox.scene.worker_for(exactly_once);
         outbox.deliver(1..=10);
         outbox.scene.drop_slot();
@@ -89,7 +89,7 @@ fn a_missing_or_recreated_slot_is_recovered_in_version_order_in_both_modes() {
 
 #[test]
 fn a_transaction_that_was_open_at_the_horizon_is_recovered() {
-    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql").with_faults();
     let mut walpost = outbox.start();
     let mut slow = outbox.scene.connect();
     (slow.batch_execute(&format!(
@@ -131,7 +131,7 @@ fn wait_until_awaited(outbox: &mut Outbox, xid: i64) {
 fn a_savepoint_beyond_the_xmax_of_the_new_slot_is_recovered() {
     // Any other commit would raise `xmax`.
     let postgres = Postgres::private(&[("autovacuum", "off")]);
-    let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
+    let mut outbox = Outbox::on("recover", postgres, "outbox.sql").with_faults();
     let [mut first, mut second, mut third] = [(); 3].map(|()| outbox.scene.connect());
     let mut walpost = outbox.start();
     // The time of its rows precedes the expired records, so only their transaction id shows that they are new.
@@ -172,7 +172,7 @@ fn a_savepoint_beyond_the_xmax_of_the_new_slot_is_recovered() {
 #[test]
 fn an_invalidated_slot_is_replaced() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
-    let mut outbox = Outbox::on("recover", postgres, "outbox_partitioned.sql");
+    let mut outbox = Outbox::on("recover", postgres, "outbox_partitioned.sql").with_faults();
     outbox.deliver(1..=3);
     for n in 4..=7 {
         outbox.insert([n]);
@@ -196,6 +196,7 @@ fn pause_before_streaming(outbox: &Outbox) -> (Walpost, Pause) {
 fn a_slot_that_advances_just_before_the_stream_starts_is_a_gap() {
     for (strategy, mismatch) in [("stop", "stop"), ("recover", "no_validation")] {
         let mut outbox = Outbox::new("recover")
+            .with_faults()
             .set("offset.gap.strategy", strategy)
             .set("offset.mismatch.strategy", mismatch);
         outbox.deliver(1..=1);
@@ -219,7 +220,7 @@ fn a_slot_that_advances_just_before_the_stream_starts_is_a_gap() {
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_slot_that_is_invalidated_just_before_the_stream_starts_is_recovered() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
-    let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
+    let mut outbox = Outbox::on("recover", postgres, "outbox.sql").with_faults();
     outbox.deliver(1..=1);
     let (mut walpost, pause) = pause_before_streaming(&outbox);
     for n in 2..=5 {
@@ -234,7 +235,7 @@ fn a_slot_that_is_invalidated_just_before_the_stream_starts_is_recovered() {
 
 #[test]
 fn offsets_from_an_older_copy_publish_only_what_kafka_lacks() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     let file = crate::support::cleanup::folder("offsets").join("offsets");
     outbox.worker = outbox.scene.worker().positions_in(&file);
     outbox.deliver(1..=3);
@@ -257,6 +258,7 @@ fn a_killed_recovery_continues_without_duplicates_in_both_modes() {
     const LAST: i64 = 1_500;
     for exactly_once in [false, true] {
         let mut outbox = Outbox::new("recover")
+            .with_faults()
             .set("in.flight.max.records", "100")
             .set("transaction.max.records", "200");
         outbox.worker = outbox.scene.worker_for(exactly_once);
@@ -298,7 +300,7 @@ const POISON: &str = r#"insert into outbox (aggregateid, type, payload, version)
 
 #[test]
 fn a_letter_of_the_snapshot_blocks_its_aggregate_in_a_recovery() {
-    let mut outbox = with_letters();
+    let mut outbox = with_letters().with_faults();
     outbox.scene.sql(POISON);
     outbox.deliver(4..=5);
     outbox.scene.drop_slot();
@@ -309,15 +311,19 @@ fn a_letter_of_the_snapshot_blocks_its_aggregate_in_a_recovery() {
 
 #[test]
 fn an_event_that_was_discarded_and_resent_is_recovered() {
-    let mut local = with_letters();
+    let mut local = with_letters().with_faults();
     (local.scene).sql("alter table outbox alter created_at type timestamp");
     discard_and_resend(local);
-    discard_and_resend(with_letters().set("column.exclude.list", "public.outbox.created_at"));
+    discard_and_resend(
+        with_letters()
+            .with_faults()
+            .set("column.exclude.list", "public.outbox.created_at"),
+    );
 }
 
 #[test]
 fn a_corrected_row_is_recovered_although_it_is_dated_before_the_commit_of_its_letter() {
-    let mut outbox = with_letters();
+    let mut outbox = with_letters().with_faults();
     let mut walpost = outbox.start();
     (outbox.scene).sql(&format!("{POISON}; select pg_sleep(0.01)"));
     outbox.insert([4]);
@@ -335,7 +341,7 @@ fn a_corrected_row_is_recovered_although_it_is_dated_before_the_commit_of_its_le
 
 #[test]
 fn a_row_whose_discarded_letter_was_deleted_needs_force() {
-    let mut outbox = with_letters();
+    let mut outbox = with_letters().with_faults();
     resend_and_discard(&mut outbox);
     let letters = outbox.connector.get("errors.deadletterqueue.topic.name");
     outbox.scene.kafka.delete_records(letters, 0, -1);
@@ -366,7 +372,7 @@ fn resend_and_discard(outbox: &mut Outbox) {
 
 #[test]
 fn a_discarded_event_of_a_subtransaction_with_a_fast_clock_stays_dropped() {
-    let mut outbox = with_letters();
+    let mut outbox = with_letters().allowing_codes(&["event_dead_lettered"]);
     let mut walpost = outbox.start();
     outbox.scene.sql(&format!(
         "begin; alter table outbox alter created_at set default now() + '1 minute';
@@ -382,6 +388,7 @@ fn a_discarded_event_of_a_subtransaction_with_a_fast_clock_stays_dropped() {
 #[test]
 fn only_the_connector_decides_that_an_event_of_a_gap_is_poison() {
     let mut outbox = Outbox::new("recover")
+        .with_faults()
         .set("errors.tolerance", "all")
         .set("producer.override.max.request.size", "4000000")
         .set("producer.override.compression.type", "zstd");
@@ -403,7 +410,7 @@ fn only_the_connector_decides_that_an_event_of_a_gap_is_poison() {
 
 #[test]
 fn a_delivered_row_with_a_sequence_id_is_not_published_again_after_an_update() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
@@ -415,7 +422,7 @@ fn a_delivered_row_with_a_sequence_id_is_not_published_again_after_an_update() {
 
 #[test]
 fn an_edited_row_is_recognized_although_the_last_delivered_transaction_began_before_it() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
     let (mut walpost, mut long) = (outbox.start(), outbox.scene.connect());
     let begin = format!("begin; {}", insert("outbox", [1]));
@@ -433,7 +440,7 @@ fn an_edited_row_is_recognized_although_the_last_delivered_transaction_began_bef
 #[test]
 fn a_record_with_the_same_sequence_id_and_key_may_belong_to_another_row() {
     for has_time in [true, false] {
-        let mut outbox = Outbox::new("recover");
+        let mut outbox = Outbox::new("recover").with_faults();
         (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
         if !has_time {
             (outbox.scene).sql("alter table outbox drop created_at cascade");
@@ -455,7 +462,10 @@ fn a_record_with_the_same_sequence_id_and_key_may_belong_to_another_row() {
 
 #[test]
 fn a_later_record_of_another_producer_does_not_stand_for_a_row_of_the_gap() {
-    let (mut ours, mut other) = (Outbox::new("recover"), Outbox::new("recover"));
+    let (mut ours, mut other) = (
+        Outbox::new("recover").with_faults(),
+        Outbox::new("recover").with_faults(),
+    );
     other.connector = (other.connector).router("route.topic.replacement", &ours.topic());
     for outbox in [&mut ours, &mut other] {
         (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
@@ -495,7 +505,7 @@ fn the_statistics_of_a_standby_are_no_evidence() {
 
 #[test]
 fn expired_rows_are_not_published_again_after_the_table_was_rewritten() {
-    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql").with_faults();
     outbox.deliver(1..=6);
     outbox.expire();
     outbox.scene.drop_slot();
@@ -509,7 +519,7 @@ fn expired_rows_are_not_published_again_after_the_table_was_rewritten() {
 #[test]
 fn a_promoted_lagging_standby_is_recovered_and_its_lost_commits_are_reported() {
     let primary = Postgres::primary(15, &[]);
-    let mut outbox = Outbox::on("recover", Arc::clone(&primary), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Arc::clone(&primary), "outbox.sql").with_faults();
     (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
     outbox.deliver(1..=6);
     let standby = primary.standby(&[]);
@@ -537,7 +547,7 @@ fn a_promoted_lagging_standby_is_recovered_and_its_lost_commits_are_reported() {
 #[test]
 fn a_restored_backup_is_recovered_also_when_it_has_written_past_the_offset() {
     for filler_rows in [0, 20_000] {
-        let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+        let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql").with_faults();
         let postgres = Arc::clone(&outbox.scene.postgres);
         outbox.deliver(1..=6);
         postgres.stop(Shutdown::Fast);
@@ -561,7 +571,7 @@ fn a_restored_backup_is_recovered_also_when_it_has_written_past_the_offset() {
 
 #[test]
 fn only_the_command_crosses_to_another_cluster() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     let name = outbox.scene.name.clone();
     outbox.deliver(1..=6);
     outbox.expire();
@@ -610,7 +620,7 @@ fn only_the_command_crosses_to_another_cluster() {
 
 #[test]
 fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
-    let mut outbox = Outbox::on("recover", Postgres::at_least(15, &[]), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Postgres::at_least(15, &[]), "outbox.sql").with_faults();
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
     // The statistics count no delete for this, so nothing suggests that further rows will go.
@@ -657,7 +667,9 @@ fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
 #[test]
 fn a_refusal_keeps_the_new_slot_if_events_leave_no_row() {
     let postgres = Postgres::at_least(15, &[("track_commit_timestamp", "off")]);
-    let mut outbox = Outbox::on("recover", postgres, "outbox.sql").plain();
+    let mut outbox = Outbox::on("recover", postgres, "outbox.sql")
+        .with_faults()
+        .plain();
     outbox.start().stop();
     outbox.scene.drop_slot();
     outbox.insert([1]);
@@ -694,7 +706,9 @@ fn a_refusal_keeps_the_new_slot_if_events_leave_no_row() {
 
 #[test]
 fn an_offset_without_a_horizon_needs_the_command() {
-    let mut outbox = Outbox::new("recover").set("snapshot.mode", "no_data");
+    let mut outbox = Outbox::new("recover")
+        .with_faults()
+        .set("snapshot.mode", "no_data");
     outbox.insert([100]);
     outbox.deliver(1..=3);
     // An offset that skips nothing keeps no bound of the delivered rows.
@@ -719,7 +733,7 @@ fn an_offset_without_a_horizon_needs_the_command() {
 fn without_versions_commit_timestamps_give_the_order_or_the_recovery_needs_force() {
     for tracked in ["on", "off"] {
         let postgres = Postgres::private(&[("track_commit_timestamp", tracked)]);
-        let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
+        let mut outbox = Outbox::on("recover", postgres, "outbox.sql").with_faults();
         outbox.scene.sql("alter table outbox drop seq");
         outbox.deliver(1..=1);
         outbox.scene.drop_slot();
@@ -753,7 +767,7 @@ fn without_versions_commit_timestamps_give_the_order_or_the_recovery_needs_force
 
 #[test]
 fn on_a_compacted_topic_no_row_overwrites_a_later_event() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &[("cleanup.policy", "compact")]);
     outbox.deliver(1..=1);
     outbox.lose(2..=3);
@@ -767,7 +781,17 @@ fn on_a_compacted_topic_no_row_overwrites_a_later_event() {
 #[test]
 fn a_table_that_is_published_late_is_recovered_before_its_new_rows() {
     for exactly_once in [false, true] {
-        let mut outbox = Outbox::new("recover").set("table.include.list", "public.outbox.*");
+        let mut outbox = Outbox::new("recover")
+            .allowing_codes(&[
+                "recovery_completed",
+                "recovery_may_be_incomplete",
+                "recovery_order_unknown",
+                "recovery_rejected",
+                "rows_deleted_before_publication",
+                "table_not_published",
+                "table_published_late",
+            ])
+            .set("table.include.list", "public.outbox.*");
         outbox.worker = outbox.scene.worker_for(exactly_once);
         let name = outbox.scene.name.clone();
         let mut walpost = outbox.start();
@@ -806,7 +830,7 @@ fn a_table_that_is_published_late_is_recovered_before_its_new_rows() {
 
 /// A connector that has delivered events 1 to 3, and whose slot is gone.
 fn with_gap() -> Outbox {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
     outbox
@@ -839,7 +863,9 @@ fn a_backfill_of_expired_rows_is_no_gap() {
 
 #[test]
 fn before_the_first_event_a_rewrite_publishes_no_older_row_and_a_truncate_stops_recovery() {
-    let mut outbox = Outbox::new("recover").set("snapshot.mode", "no_data");
+    let mut outbox = Outbox::new("recover")
+        .with_faults()
+        .set("snapshot.mode", "no_data");
     outbox.insert(1..=3);
     outbox.start().stop();
     outbox.scene.drop_slot();
@@ -859,7 +885,7 @@ fn before_the_first_event_a_rewrite_publishes_no_older_row_and_a_truncate_stops_
 
 #[test]
 fn a_cleanup_that_has_passed_an_offset_without_a_horizon_needs_force() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox = Outbox::new("recover").with_faults();
     outbox.deliver(1..=2);
     outbox.lose(3..=4);
     outbox.scene.drop_slot();
@@ -872,7 +898,8 @@ fn a_cleanup_that_has_passed_an_offset_without_a_horizon_needs_force() {
 
 #[test]
 fn a_table_keeps_its_horizon_while_it_is_not_published() {
-    let mut outbox = Outbox::new("recover");
+    let mut outbox =
+        Outbox::new("recover").allowing_codes(&["recovery_completed", "table_published_late"]);
     let name = outbox.scene.name.clone();
     outbox.deliver(1..=1);
     outbox.deliver(2..=2);
@@ -891,7 +918,9 @@ fn a_table_keeps_its_horizon_while_it_is_not_published() {
 
 #[test]
 fn a_key_in_two_tables_needs_force_without_commit_timestamps() {
-    let mut outbox = Outbox::new("recover").set("table.include.list", "public.outbox.*");
+    let mut outbox = Outbox::new("recover")
+        .with_faults()
+        .set("table.include.list", "public.outbox.*");
     outbox
         .scene
         .sql("create table outbox2 (like outbox including all)");
@@ -908,7 +937,7 @@ fn a_key_in_two_tables_needs_force_without_commit_timestamps() {
 
 #[test]
 fn a_restore_that_has_lost_no_event_is_recognized_by_its_transaction_ids() {
-    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql").with_faults();
     let postgres = Arc::clone(&outbox.scene.postgres);
     let use_xids = |count| {
         format!(
@@ -945,7 +974,7 @@ fn a_restore_that_has_lost_no_event_is_recognized_by_its_transaction_ids() {
 
 #[test]
 fn a_restart_of_postgres_is_no_restore_even_if_the_last_row_was_deleted() {
-    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql").with_faults();
     let write_and_delete = |n| {
         format!(
             "{}; delete from outbox where version = {n}",
@@ -966,7 +995,9 @@ fn a_restart_of_postgres_is_no_restore_even_if_the_last_row_was_deleted() {
 
 #[test]
 fn check_fails_if_the_recovery_would_stop_at_a_poison_row() {
-    let mut outbox = Outbox::new("poison_gap").set("offset.gap.strategy", "recover");
+    let mut outbox = Outbox::new("poison_gap")
+        .with_faults()
+        .set("offset.gap.strategy", "recover");
     outbox.deliver(1..=2);
     outbox.scene.drop_slot();
     outbox.insert([3]);

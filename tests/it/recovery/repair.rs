@@ -21,7 +21,7 @@ fn through_gateway(outbox: &mut Outbox) -> Gateway {
 /// Events 3 and 4 are lost. Another producer writes 30 to the key of 3 just before the chosen request.
 /// Returns the id of event 3.
 fn lose_and_overtake(policy: &str, is_chosen: fn(&Request) -> bool) -> (Outbox, Gateway, String) {
-    let mut outbox = Outbox::new("repair");
+    let mut outbox = Outbox::new("repair").with_faults();
     let topic = outbox.topic();
     (outbox.scene.kafka).create_topic(&topic, 1, &[("cleanup.policy", policy)]);
     outbox.deliver(1..=1);
@@ -89,7 +89,7 @@ fn a_guessed_version_gives_way_if_time_and_transaction_id_both_contradict_it() {
         (None, BACKWARD_CLOCK, [3, 6, 9], false),
         (None, "alter table outbox drop created_at", [3, 6, 9], true),
     ] {
-        let mut outbox = Outbox::new("repair");
+        let mut outbox = Outbox::new("repair").with_faults();
         if let Some((name, value)) = property {
             outbox = outbox.set(name, value);
         }
@@ -112,7 +112,8 @@ fn a_guessed_version_gives_way_if_time_and_transaction_id_both_contradict_it() {
 #[test]
 fn the_repair_of_a_few_rows_does_not_sort_the_table() {
     for table in ["outbox.sql", "outbox_partitioned.sql"] {
-        let mut outbox = Outbox::on("repair", crate::support::Postgres::shared(), table);
+        let mut outbox =
+            Outbox::on("repair", crate::support::Postgres::shared(), table).with_faults();
         outbox.deliver(1..=3_000);
         outbox.lose(3_001..=3_002);
         outbox.deliver(3_003..=3_003);

@@ -6,7 +6,7 @@ use crate::support::outbox::{Outbox, counts};
 #[test]
 fn only_the_events_that_are_lost_after_a_change_of_the_topic_are_repaired() {
     const REPAIR: [&str; 3] = ["verify", "--all", "--repair"];
-    let mut outbox = Outbox::new("rerouted");
+    let mut outbox = Outbox::new("rerouted").allowing_codes(&["events_missing"]);
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
     outbox.catch_up();

@@ -54,6 +54,7 @@ fn a_delivered_event_costs_one_read_which_finds_its_key_in_any_partition() {
 #[test]
 fn rows_are_resent_unchanged_unless_the_stream_owes_one() {
     let mut outbox = numbered("delete")
+        .with_faults()
         .set(
             "mark.sent.statement",
             "UPDATE outbox SET sent = true WHERE id = ANY (:ids)",
@@ -140,7 +141,11 @@ fn a_compacted_topic_needs_a_stopped_connector_and_the_newest_event_of_a_key() {
 
 #[test]
 fn nothing_is_resent_that_the_connector_would_withhold() {
-    let mut outbox = numbered("delete");
+    let mut outbox = numbered("delete").allowing_codes(&[
+        "event_dead_lettered",
+        "publication_mismatch",
+        "verification_failed",
+    ]);
     let letters = outbox.scene.topic("dead");
     outbox = outbox
         .set("publication.name", "part")

@@ -18,9 +18,11 @@ fn unversioned(n: i64) -> String {
 fn a_transaction_that_began_first_and_inserted_last_is_recovered_last() {
     let server = || Postgres::private(&[]);
     for outbox in [
-        initialized(server(), Kafka::shared()).set("verify.interval.ms", "0"),
-        Outbox::on("sequence", server(), "outbox.sql"),
-        Outbox::on("sequence", server(), "outbox_partitioned.sql"),
+        initialized(server(), Kafka::shared())
+            .with_faults()
+            .set("verify.interval.ms", "0"),
+        Outbox::on("sequence", server(), "outbox.sql").with_faults(),
+        Outbox::on("sequence", server(), "outbox_partitioned.sql").with_faults(),
     ] {
         let mut outbox = outbox.set("outbox.sequence.column", "seq");
         outbox.deliver(3..=3);
@@ -47,11 +49,7 @@ fn init_and_check_warn_until_a_remedy_is_applied() {
     init(&scene, &["--install"])
         .expect(0)
         .says(&[WARNING, "track_commit_timestamp"]);
-    let mut outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    };
+    let mut outbox = Outbox::with(scene.connector(), scene);
     let warning = |outbox: &Outbox| {
         let report = outbox.run(&["check"]).expect(0).findings();
         let line = report.lines().find(|it| it.contains("recovery order"));

@@ -12,7 +12,7 @@ fn verified(outbox: &Outbox, code: i32) -> String {
 #[test]
 fn lost_events_are_missing_until_they_are_repaired() {
     // A fixed topic, as `init` writes it for a polled table. The other tests route by a column.
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     let topic = outbox.topic();
     outbox.connector =
         (outbox.connector.router("route.by.field", "")).router("route.topic.replacement", &topic);
@@ -58,7 +58,7 @@ fn lost_events_are_missing_until_they_are_repaired() {
 
 #[test]
 fn rows_that_a_stopped_connector_will_read_are_pending_unless_its_slot_is_gone() {
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     outbox.insert([1]);
     assert_eq!(verified(&outbox, 0), "pending 1");
     outbox.deliver(2..=3);
@@ -70,7 +70,7 @@ fn rows_that_a_stopped_connector_will_read_are_pending_unless_its_slot_is_gone()
 
 #[test]
 fn rows_of_an_interrupted_recovery_are_pending_only_while_a_process_recovers() {
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
     outbox.scene.sql(
@@ -113,7 +113,9 @@ fn nothing_is_missing_under_load() {
 
 #[test]
 fn expired_rows_and_those_before_the_connector_are_unknown() {
-    let mut outbox = Outbox::new("verify").set("snapshot.mode", "no_data");
+    let mut outbox = Outbox::new("verify")
+        .with_faults()
+        .set("snapshot.mode", "no_data");
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
     outbox.insert([100]);
     outbox
@@ -134,6 +136,7 @@ fn expired_rows_and_those_before_the_connector_are_unknown() {
 #[test]
 fn dead_lettered_and_dropped_events_are_not_missing() {
     let mut outbox = Outbox::new("verify")
+        .with_faults()
         .set("errors.tolerance", "all")
         .set("transforms", "outbox,drop")
         .set(
@@ -182,7 +185,7 @@ fn dead_lettered_and_dropped_events_are_not_missing() {
 
 #[test]
 fn a_reused_sequence_id_is_published_only_with_the_same_content() {
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     (outbox.scene).sql("alter table outbox drop id, drop created_at, add id bigserial primary key");
     outbox.deliver(1..=3);
     outbox
@@ -200,7 +203,7 @@ fn a_reused_sequence_id_is_published_only_with_the_same_content() {
 #[test]
 fn a_delivered_row_with_a_sequence_id_is_not_repaired_after_an_edit() {
     const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
     outbox.deliver(1..=3);
     let original = outbox.connector.clone();
@@ -226,6 +229,7 @@ fn a_delivered_row_with_a_sequence_id_is_not_repaired_after_an_edit() {
 #[test]
 fn background_verification_reports_a_loss() {
     let mut outbox = Outbox::new("verify")
+        .with_faults()
         .set("verify.interval.ms", "200")
         .set("outbox.time.column", "created_at");
     outbox.deliver(1..=3);
@@ -321,7 +325,7 @@ fn what_prevents_a_comparison_is_a_configuration_error_only_where_one_is_needed(
 
 #[test]
 fn the_default_period_includes_local_and_absent_times_and_looks_at_the_row_before_it() {
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     outbox
         .scene
         .sql("alter table outbox alter created_at type timestamp, alter created_at drop not null");
@@ -354,7 +358,7 @@ fn a_time_column_that_was_added_later_does_not_date_expired_rows() {
 
 #[test]
 fn a_letter_stands_for_its_own_event_blocks_its_aggregate_and_stays_discarded() {
-    let mut outbox = Outbox::new("verify");
+    let mut outbox = Outbox::new("verify").with_faults();
     let letters = outbox.scene.topic("dead");
     outbox = (outbox.set("errors.tolerance", "all"))
         .set("table.include.list", "public.outbox.*")

@@ -18,11 +18,11 @@ use crate::support::kafka::Options;
 use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost, wait};
 
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
-    Walpost::start(&scene.worker(), &[connector]).allowing_any_warning()
+    Walpost::start(&scene.worker(), &[connector])
 }
 
 fn run_until(scene: &mut Scene, connector: &Connector, effects: i64) -> String {
-    let mut walpost = start(scene, connector);
+    let mut walpost = start(scene, connector).allowing_any_warning();
     expect_effects(scene, effects);
     walpost.stop();
     expect_effects(scene, effects);
@@ -125,7 +125,7 @@ fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
     let first = begin("first", None);
     let writer = Writer::to(&scene, "loan");
     anonymous(&writer, 1, 11..=11);
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
     wait::until("the stall shows", wait::SOON, || {
         walpost.get("/status").body.contains("open transaction")
     });
@@ -265,7 +265,7 @@ fn truncated_logs_and_rejected_commits_are_noticed() {
     };
     scene.kafka.create_topic(&topic, 4, &[]);
     write(&scene, 1..=20);
-    let mut walpost = start(&scene, &connector);
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
     expect_effects(&mut scene, 80);
     scene.kafka.truncate_logs(&topic, &[17, 15, 3, 0]);
     write(&scene, 21..=40);
@@ -303,7 +303,7 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
     let new = old.clone().named(&format!("{}-new", scene.name));
     let adopt = |from: &str| run_files(&["offsets", "adopt", "--from", from], &worker, &[&new]);
     writer.events(0, 10);
-    let mut walpost = start(&scene, &old);
+    let mut walpost = start(&scene, &old).allowing_codes(&["event_dead_lettered"]);
     expect_effects(&mut scene, 10);
     adopt(&old.name).expect(2).says(&["stop the sink first"]);
     walpost.stop();
@@ -331,7 +331,10 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
     wait::until("the consumer group is empty", wait::SOON, || {
         adopt(&old.name).code == Some(0)
     });
-    run_until(&mut scene, &new, 11);
+    let mut walpost = start(&scene, &new);
+    expect_effects(&mut scene, 11);
+    walpost.stop();
+    expect_effects(&mut scene, 11);
     adopt(&new.name).expect(2).says(&["has its own offsets"]);
     run_files(
         &["offsets", "adopt", "--from", "x"],
@@ -346,13 +349,14 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
 fn two_databases_in_one_consumer_group_are_not_ready() {
     let (mut scene, mut copy) = (scene("production"), scene("copy"));
     let (writer, connector) = (Writer::new(&scene, 2), sink(&scene, EFFECT));
-    let mut production = start(&scene, &connector);
+    let mut production = start(&scene, &connector).allowing_codes(&["consumer_group_conflict"]);
     writer.events(1, 10);
     expect_effects(&mut scene, 10);
     copy.postgres
         .restore_dump(&copy.name, &scene.postgres.dump(&scene.name));
     let url = sink(&copy, EFFECT).get("connection.url").to_owned();
-    let mut staging = start(&scene, &connector.set("connection.url", &url));
+    let mut staging = start(&scene, &connector.set("connection.url", &url))
+        .allowing_codes(&["consumer_group_conflict"]);
     staging.wait_log(r#""partitions":1"#);
     writer.events(11, 20);
     for walpost in [&mut production, &mut staging] {

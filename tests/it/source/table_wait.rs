@@ -418,7 +418,7 @@ fn start_waiting(outbox: &Outbox) -> Walpost {
 
 #[test]
 fn a_recreated_outbox_is_recovered_unless_there_is_also_a_gap() {
-    let mut outbox = dropped_outbox();
+    let mut outbox = dropped_outbox().with_faults();
     let mut walpost = start_waiting(&outbox);
     outbox.scene.sql(RECREATE);
     walpost.wait_ready();
@@ -450,7 +450,11 @@ fn a_recreated_outbox_is_recovered_unless_there_is_also_a_gap() {
 
 #[test]
 fn a_recreated_outbox_does_not_overtake_the_backlog_of_the_old_one() {
-    let mut outbox = dropped_outbox();
+    let mut outbox = dropped_outbox().allowing_codes(&[
+        "name_unmatched",
+        "recovery_rejected",
+        "table_published_late",
+    ]);
     outbox.scene.sql(RECREATE);
     outbox.insert([5]);
     let mut walpost = outbox.start();
@@ -465,7 +469,15 @@ fn a_recreated_outbox_does_not_overtake_the_backlog_of_the_old_one() {
 
 #[test]
 fn a_restart_waits_for_a_recreated_outbox_to_be_published() {
-    let mut outbox = dropped_outbox().set("publication.autocreate.mode", "disabled");
+    let mut outbox = dropped_outbox()
+        .allowing_codes(&[
+            "name_unmatched",
+            "recovery_completed",
+            "table_missing",
+            "table_not_published",
+            "table_published_late",
+        ])
+        .set("publication.autocreate.mode", "disabled");
     let alter = format!("alter publication {}", outbox.scene.name);
     start_waiting(&outbox).stop();
     outbox.scene.sql(RECREATE);

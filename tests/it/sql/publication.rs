@@ -132,7 +132,13 @@ fn a_connector_resumes_if_one_migration_has_the_table_and_the_publication() {
 
 #[test]
 fn after_separate_migrations_a_connector_delivers_and_its_advice_publishes_the_seed_data() {
-    let mut outbox = delivering();
+    let mut outbox = delivering().allowing_codes(&[
+        "events_missing",
+        "recovery_may_be_incomplete",
+        "recovery_rejected",
+        "rows_deleted_before_publication",
+        "table_published_late",
+    ]);
     // Each migration has its own transaction, and event 2 is seed data.
     outbox.scene.sql(CLEAN);
     outbox.scene.sql(&file("outbox.sql"));

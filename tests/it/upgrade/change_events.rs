@@ -50,11 +50,7 @@ fn source(scene: &Scene) -> Connector {
 }
 
 fn deployment(scene: Scene) -> Outbox {
-    Outbox {
-        worker: scene.worker(),
-        connector: source(&scene),
-        scene,
-    }
+    Outbox::with(source(&scene), scene).with_faults()
 }
 
 /// The newest offset, with the table state of its tables record, if it has one.

@@ -71,11 +71,7 @@ pub(super) fn record(release: &Path) {
         if RETIRED.contains(&doubt) {
             continue;
         }
-        let mut it = Outbox {
-            worker: scene.worker(),
-            connector: other_source(&scene, doubt),
-            scene,
-        };
+        let mut it = Outbox::with(other_source(&scene, doubt), scene).with_faults();
         match doubt {
             "no_offset" => {
                 create_slot(&mut it.scene, &it.connector);

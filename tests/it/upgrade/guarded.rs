@@ -36,11 +36,7 @@ fn deployment(scene: Scene) -> Outbox {
         .set("table.include.list", "public.p.*")
         .set("column.exclude.list", "public.people.secret")
         .set("column.rule.mismatch.strategy", "fail");
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene).with_faults()
 }
 
 /// Only the recordings of 0.9.0 and earlier have the doubt, because a later start takes a snapshot instead.

@@ -47,11 +47,7 @@ fn deployment(scene: Scene) -> Outbox {
         .set("table.include.list", in_order)
         .set("publication.autocreate.mode", "disabled")
         .set("snapshot.method", "incremental");
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene).with_faults()
 }
 
 /// How many rows of `orders` an offset covers, if that table is being read.

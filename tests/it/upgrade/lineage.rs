@@ -63,11 +63,7 @@ fn deployment(scene: Scene) -> Outbox {
     let connector = scene
         .connector()
         .set("table.include.list", "public.outbox.*");
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene).with_faults()
 }
 
 pub(super) fn record(release: &Path) {

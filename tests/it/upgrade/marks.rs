@@ -134,11 +134,7 @@ fn deployment(scene: Scene) -> Outbox {
             "org.apache.kafka.connect.transforms.ReplaceField$Value",
         )
         .set("transforms.hide.exclude", "secret");
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene).with_faults()
 }
 
 fn start(it: &mut Outbox) -> Walpost {

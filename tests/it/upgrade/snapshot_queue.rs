@@ -49,11 +49,7 @@ fn deployment(scene: Scene, strategy: &str) -> Outbox {
         .without("table.include.list")
         .set("publication.autocreate.mode", "disabled")
         .set("migration.strategy", strategy);
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene).with_faults()
 }
 
 fn start(it: &Outbox) -> Walpost {

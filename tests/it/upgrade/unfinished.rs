@@ -230,11 +230,8 @@ fn insert_events(scene: &mut Scene, events: RangeInclusive<i64>, age: &str) {
 
 /// Events 1 to 3 are verified, and 4 and 5 are missing.
 fn record_verification(scene: Scene) -> Scene {
-    let mut outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector().set("verify.interval.ms", "300"),
-        scene,
-    };
+    let mut outbox =
+        Outbox::with(scene.connector().set("verify.interval.ms", "300"), scene).with_faults();
     let mut walpost = outbox.start();
     insert_events(&mut outbox.scene, 1..=3, "0");
     verification::through_now(&mut walpost);
@@ -289,11 +286,8 @@ fn rewrite_verification(scene: Scene, stored: &Stored) {
         serde_json::from_str(offset["walpost_horizon"].as_str().unwrap()).unwrap()
     };
     let recorded = horizon(&scene);
-    let mut outbox = Outbox {
-        worker: scene.worker().set("offset.storage.topic", &topic),
-        connector: scene.connector(),
-        scene,
-    };
+    let mut outbox = Outbox::with(scene.connector(), scene);
+    outbox.worker = outbox.worker.set("offset.storage.topic", &topic);
     outbox.skip_backlog();
     let rewritten = horizon(&outbox.scene);
     assert_ne!(rewritten, recorded);

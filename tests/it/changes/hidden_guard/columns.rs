@@ -337,7 +337,13 @@ fn an_undecided_column_in_the_key_stops_the_connector_but_not_the_process() {
     site.set(TABLE_LIST, "public.item,public.tag");
     let mut arguments = write_files(&site.worker, &[&site.connector]);
     arguments.insert(0, "--keep-running".to_owned());
-    let mut walpost = Walpost::start_files(arguments, &[]).allowing_any_warning();
+    let mut walpost = Walpost::start_files(arguments, &[]).allowing_codes(&[
+        "column_rule_mismatch",
+        "column_undecided",
+        "key_changed",
+        "name_unmatched",
+        "rows_changed_without_events",
+    ]);
     walpost.wait_streaming();
     site.sql(
         "alter table item rename ssn to tax_id; alter table item drop constraint item_pkey, add primary key (tax_id);
@@ -354,7 +360,12 @@ fn an_undecided_column_in_the_key_stops_the_connector_but_not_the_process() {
     let line = setting_in(&site.expect_failed_start("the key of its records has it"));
     assert_eq!(line, "table.include.list=public.tag");
     site.paste(&line);
-    let mut walpost = site.start().allowing_any_warning();
+    let mut walpost = site.start().allowing_codes(&[
+        "key_changed",
+        "name_unmatched",
+        "publication_mismatch",
+        "table_withheld",
+    ]);
     assert_eq!(site.changes("tag"), "c1");
     walpost.stop();
     site.assert_secret_is_in_no_topic();

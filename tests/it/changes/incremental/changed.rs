@@ -44,7 +44,7 @@ fn migrate_during_snapshot(
             "select * from orders where pg_advisory_lock_shared(1) is not null",
         );
     let worker = scene.worker_for(exactly_once);
-    let walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let walpost = Walpost::start(&worker, &[&connector]);
     let is_waiting = "select count(*) from pg_stat_activity
                       where datname = current_database() and wait_event = 'advisory'";
     wait::until("the snapshot waits", wait::SOON, || {
@@ -65,7 +65,8 @@ fn a_finished_table_is_released_and_its_migration_outdates_its_topic() {
     create_tables(&mut scene, &["finished"], &[]);
     let connector = connector(&scene).set("migration.strategy", "report");
     let migration = "set lock_timeout = '20s'; alter table finished alter note type int using 7";
-    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration);
+    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration)
+        .allowing_codes(&["rows_changed_without_events"]);
     let status = verification::wait_for(&mut walpost, |status| {
         status["marked_tables"][0].is_object()
     });
@@ -99,7 +100,7 @@ fn only_the_changed_tables_are_read_again_also_after_a_crash() {
     walpost.kill();
     assert!(!walpost.log().contains("will start again"));
 
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost.again();
     walpost.wait_streaming();
     settle(&scene, &mut walpost);
     for (table, expected) in [
@@ -152,7 +153,18 @@ fn a_changed_table_is_not_read_again_without_what_hid_its_values() {
          alter table unfiltered drop note; alter table swapped rename secret to old;
          alter table swapped rename note to secret; alter table swapped rename old to note"
     );
-    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, &migration);
+    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, &migration)
+        .allowing_codes(&[
+            "column_undecided",
+            "incremental_snapshot_failed",
+            "name_unmatched",
+            "publication_mismatch",
+            "rows_changed_without_events",
+            "snapshot_table_changed",
+            "table_published_late",
+            "table_renamed",
+            "table_withheld",
+        ]);
     wait_completed(&scene, &mut walpost, "kept");
     let verdict = walpost.get("/status").json()["verdict"].to_string();
     for loss in [
@@ -188,7 +200,8 @@ fn a_snapshot_without_a_stream_reads_a_changed_table_last() {
     create_tables(&mut scene, &["rewritten", "same"], &[]);
     let connector = connector(&scene).set("snapshot.mode", "initial_only");
     let migration = "alter table rewritten alter id type bigint";
-    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration);
+    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration)
+        .allowing_codes(&["snapshot_table_changed"]);
     walpost.wait_log("the snapshot is complete; stopping");
     assert_eq!(summary(tail(&scene, "orders").so_far()), "r1");
     let rewritten = tail(&scene, "rewritten").exactly_so_far(2).to_vec();
@@ -209,7 +222,8 @@ fn a_policy_that_is_narrowed_during_the_snapshot_makes_its_table_wait() {
         .set("database.password", &format!("secret-{name}"))
         .set("publication.autocreate.mode", "disabled");
     let migration = "alter policy shown on guarded using (id = 1)";
-    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration);
+    let mut walpost = migrate_during_snapshot(&mut scene, connector, false, migration)
+        .allowing_codes(&["row_security_hides_rows", "snapshot_table_changed"]);
     let hidden = ("waiting", "row-level security");
     wait_cause(&scene, &mut walpost, "guarded", hidden);
     scene.sql("alter policy shown on guarded using (true)");

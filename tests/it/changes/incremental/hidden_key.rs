@@ -60,7 +60,7 @@ fn a_snapshot_by_a_hidden_key_stores_no_value_and_starts_over_in_another_process
     let chunk = pauses.at("chunk_read");
     let mut walpost = pauses
         .start(&scene.worker(), &[&hiding])
-        .allowing_any_warning();
+        .allowing_codes(&["column_exposed", "rows_changed_without_events"]);
     walpost.wait_streaming();
     chunk.step();
     chunk.step();
@@ -72,7 +72,7 @@ fn a_snapshot_by_a_hidden_key_stores_no_value_and_starts_over_in_another_process
 
     let mut walpost = pauses
         .start(&scene.worker(), &[&hiding])
-        .allowing_any_warning();
+        .allowing_codes(&["column_exposed", "rows_changed_without_events"]);
     walpost.wait_streaming();
     assert_eq!(wait_completed(&scene, &mut walpost, "people")["rows"], 7);
     let published = ids(tail(&scene, "people").exactly(13));

@@ -44,7 +44,8 @@ fn reject_a_row(exactly_once: bool, compression: &str) {
         .set("signal.data.collection", "public.signals")
         .set("producer.override.compression.type", compression);
     let worker = scene.worker_for(exactly_once);
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector])
+        .allowing_codes(&["incremental_snapshot_failed", "poison_event"]);
     walpost.wait_streaming();
     scene.sql(
         r#"insert into signals values ('1', 'execute-snapshot', '{"data-collections": ["public.*"]}')"#,
@@ -56,7 +57,7 @@ fn reject_a_row(exactly_once: bool, compression: &str) {
     wait_record(&scene, "orders", "c6");
     walpost.stop();
 
-    let mut walpost = walpost.again().allowing_any_warning();
+    let mut walpost = walpost.again();
     wait_cause(&scene, &mut walpost, "orders", failed);
     assert!(verdict(&mut walpost).contains("The snapshot of public.orders has failed"));
     scene.sql("update orders set note = 'b' where id = 3");
@@ -84,7 +85,8 @@ fn a_snapshot_with_a_tolerated_row_publishes_the_others_and_fails() {
     let mut scene = scene("tolerated");
     scene.sql("insert into orders values (1, 'a'), (2, repeat('x', 2000000)), (3, 'c')");
     let connector = (without_rows(&scene).set("errors.tolerance", "all")).set(CHUNK, "2");
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost =
+        start(&scene, &connector).allowing_codes(&["event_dropped", "incremental_snapshot_failed"]);
     request(&scene, &mut walpost, "orders");
     wait_cause(&scene, &mut walpost, "orders", ("failed", "1 of its rows"));
     assert_eq!(summary(tail(&scene, "orders").complete()), "r1 r3");
@@ -98,7 +100,7 @@ fn a_snapshot_without_its_topic_lets_the_stream_go_on_and_can_be_stopped() {
     let connector = without_rows(&scene)
         .set("table.include.list", "public.*")
         .set("producer.override.allow.auto.create.topics", "false");
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector).allowing_codes(&["topic_missing"]);
     request(&scene, &mut walpost, "lost");
     let cause = topic(&scene, "lost");
     wait_cause(&scene, &mut walpost, "lost", ("waiting", &cause));

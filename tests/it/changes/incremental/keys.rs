@@ -269,7 +269,8 @@ fn a_table_is_refused_if_a_delete_could_hit_another_row() {
             .set(&format!("predicates.{name}.type"), class)
             .set(&format!("predicates.{name}.pattern"), &format!(".*{name}"));
     }
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector])
+        .allowing_codes(&["rows_changed_without_events", "table_withheld"]);
     walpost.wait_streaming();
     scene.sql("alter table renamed rename ssn to tax");
     for (table, cause) in [
@@ -335,7 +336,7 @@ fn a_waiting_request_outlasts_a_restart_and_deletes_only_what_is_absent_then() {
     let mut scene = scene("waiting_keys");
     scene.sql("insert into orders values (1), (2), (3)");
     let connector = without_rows(&scene);
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector);
     let request = |scene: &Scene, walpost: &mut Walpost, keys: serde_json::Value| {
         let body = json!({ "tables": ["public.orders"], "keys": keys, "max_deletes": 2 });
         post(scene, walpost, "", &body)
@@ -345,7 +346,11 @@ fn a_waiting_request_outlasts_a_restart_and_deletes_only_what_is_absent_then() {
     let mut hold = |scene: &Scene, walpost: &mut Walpost, sql: &str| {
         walpost.stop();
         writer.batch_execute(sql).unwrap();
-        *walpost = start(scene, &connector).allowing_any_warning();
+        *walpost = start(scene, &connector).allowing_codes(&[
+            "incremental_snapshot_failed",
+            "key_changed",
+            "rows_changed_without_events",
+        ]);
     };
     hold(&scene, &mut walpost, "begin; insert into orders values (4)");
     assert_eq!(
@@ -420,7 +425,7 @@ fn a_row_that_a_policy_hides_is_an_error_and_no_delete() {
     let connector = without_rows(&scene)
         .set("database.user", &role)
         .set("database.password", &format!("secret-{role}"));
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector);
     snapshot(&scene, &mut walpost, "public.orders", "2", &[])
         .expect(2)
         .says(&["row-level security"]);

@@ -54,7 +54,7 @@ fn a_reader_sees_no_key_of_a_snapshot_and_its_offset_resumes_the_snapshot() {
         .set("table.include.list", "public.people")
         .set("incremental.snapshot.chunk.size", "2")
         .set("database.initial.statements", statements);
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector).allowing_codes(&["offset_change_skips_events"]);
     scene.sql("select pg_advisory_lock(1)");
     for request in [
         json!({ "tables": ["public.people"], "condition": format!("gate(email = '4{DOMAIN}')") }),
@@ -149,5 +149,7 @@ fn a_reader_sees_no_key_of_a_snapshot_of_debezium() {
     let answer = send(&scene, &mut walpost, "PATCH", "offsets", &masked.body);
     assert_eq!(answer.status, 400, "{answer:?}");
     assert_eq!(stored_offset(&scene, &mut walpost), Value::Null);
-    walpost.allowing_any_warning().stop();
+    walpost
+        .allowing_codes(&["offset_change_skips_events"])
+        .stop();
 }

@@ -222,7 +222,12 @@ fn a_queued_snapshot_does_not_read_a_table_that_has_lost_a_rule_since_the_last_l
         .set("table.include.list", "public.(orders|item)")
         .set("column.exclude.list", "public.item.ssn")
         .set("column.rule.mismatch.strategy", "warn");
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "incremental_snapshot_failed",
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_withheld",
+    ]);
     request_with_gate(&mut scene, &mut walpost, 25);
     request(&scene, &mut walpost, "item");
     scene.sql("alter table item rename ssn to tax; select pg_advisory_unlock(1)");
@@ -240,7 +245,14 @@ fn a_queued_snapshot_does_not_read_a_table_that_has_lost_a_rule_since_the_last_l
 fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
     let mut scene = scene("ddl");
     add_toasted_rows(&mut scene, 60);
-    let mut walpost = start(&scene, &gated(&scene)).allowing_any_warning();
+    let mut walpost = start(&scene, &gated(&scene)).allowing_codes(&[
+        "key_changed",
+        "name_unmatched",
+        "rows_changed_without_events",
+        "session_blocked",
+        "table_not_published",
+        "table_renamed",
+    ]);
     for change in [
         "alter table orders alter id type text",
         "truncate orders; alter table orders alter id type int using id::int;
@@ -367,8 +379,7 @@ fn a_standby_server_is_read_while_the_primary_has_an_open_transaction() {
         rows.is_ok_and(|rows| rows.len() == 30)
     });
     let connector = without_rows(&scene).set("database.port", &standby.port().to_string());
-    let mut walpost =
-        Walpost::start(&scene.worker(), &[&connector.set(CHUNK, "7")]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector.set(CHUNK, "7")]);
     wait::until("the slot is created", wait::SOON, || {
         scene.sql("select pg_log_standby_snapshot()");
         walpost.log().contains("streaming has started")

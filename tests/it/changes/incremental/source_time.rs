@@ -97,7 +97,7 @@ fn an_initial_load_from_a_standby_has_the_time_of_the_last_replayed_commit() {
     let connector = connector(&scene)
         .set("database.port", &standby.port().to_string())
         .set("snapshot.method", "incremental");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     wait::until("the slot is created", wait::SOON, || {
         scene.sql("select pg_log_standby_snapshot()");
         walpost.log().contains("streaming has started")

@@ -211,7 +211,11 @@ fn row_security_makes_a_snapshot_wait_and_a_rejected_row_fails_it() {
     let connector = (without_rows(&scene).set("database.user", &name))
         .set("database.password", &format!("secret-{name}"))
         .set("publication.autocreate.mode", "disabled");
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "incremental_snapshot_failed",
+        "postgres_privilege_missing",
+        "row_security_hides_rows",
+    ]);
     request(&scene, &mut walpost, "orders");
     wait_cause(&scene, &mut walpost, "orders", ("waiting", "GRANT SELECT"));
     wait::until("the verdict shows it", wait::SOON, || {
@@ -382,7 +386,7 @@ fn an_outbox_is_read_only_if_a_request_has_its_name() {
             "org.apache.kafka.connect.transforms.predicates.TopicNameMatches",
         )
         .set("predicates.routed.pattern", ".*outbox");
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector).allowing_codes(&["table_published_late"]);
     scene.sql(
         "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text);
          insert into outbox values (1, 'a', 'b', 'c')",
@@ -417,7 +421,12 @@ fn a_table_is_read_whichever_statement_has_made_it_captured() {
             "table.include.list",
             "app.*,public.(excepted|parts|returned|owned|created)",
         );
-    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "name_unmatched",
+        "publication_mismatch",
+        "rows_changed_without_events",
+        "table_renamed",
+    ]);
     settle(&scene, &mut walpost);
     walpost.stop();
     scene.sql(&format!(

@@ -106,7 +106,11 @@ impl Pair {
             configure(connector)
         });
         java.create(&theirs);
-        let walpost = Walpost::start(&scene.worker(), &[&ours]).allowing_any_warning();
+        let walpost = Walpost::start(&scene.worker(), &[&ours]).allowing_codes(&[
+            "column_omitted",
+            "toast_value_omitted",
+            "value_replaced",
+        ]);
         let streams =
             "select count(*) from pg_stat_replication join pg_replication_slots on active_pid = pid
                        where database = current_database() and state in ('catchup', 'streaming')";

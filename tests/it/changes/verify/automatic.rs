@@ -63,7 +63,15 @@ fn a_rewrite_gets_a_snapshot_or_a_comparison_and_only_removed_rows_need_an_opera
             .set("publication.autocreate.mode", "disabled")
             .set("column.exclude.list", "public.hiding.ssn")
             .set("column.rule.mismatch.accept.list", "public.hiding.rank")
-    });
+    })
+    .allowing_codes(&[
+        "column_undecided",
+        "key_changed",
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_partition_unknown",
+        "table_published_late",
+    ]);
     site.deliver("truncate emptied; insert into emptied values (2, 'b')");
     assert_eq!(marks(&mut site), ["emptied truncated"]);
 
@@ -85,7 +93,7 @@ fn a_rewrite_gets_a_snapshot_or_a_comparison_and_only_removed_rows_need_an_opera
          alter table widened alter id type bigint; truncate cut_1",
     );
     site.scene.sql("vacuum full harmless, orders, tenants");
-    site.walpost = site.walpost.again().allowing_any_warning();
+    site.walpost = site.walpost.again();
     site.walpost.wait_streaming();
     assert_eq!(
         wait_compared(&mut site),
@@ -133,7 +141,8 @@ fn a_renamed_topic_is_filled_whatever_the_size_of_its_table() {
     let rows = "insert into orders values (1, 'a'), (2, 'b'); analyze orders";
     let mut site = Site::new("renamed_topic", rows, |connector| {
         by_default(connector).set("migration.snapshot.max.rows", "1")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     site.connector = site
         .connector
         .set("transforms", "route")

@@ -75,7 +75,8 @@ fn the_recipe_follows_a_first_load_a_migration_and_a_repair() {
             .set("migration.strategy", "snapshot")
             .without("migration.snapshot.max.rows")
             .set("value.converter.replace.null.with.default", "false")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     let mut clickhouse = ClickHouse::start();
     let feed = clickhouse.install_recipe(&site);
     site.deliver("update orders set note = 'x' where id = 1; delete from orders where id = 4");

@@ -32,6 +32,7 @@ fn changes_in_flight_are_waited_for() {
         "insert into orders select generate_series(1, 4)",
         |it| it,
     );
+    site.walpost.allow_any_warning();
     site.walpost.signal(Signal::STOP);
     site.scene
         .sql("delete from orders where id = 1; update orders set id = 5 where id = 2");
@@ -120,7 +121,8 @@ fn a_migration_repeats_the_comparison_and_a_snapshot_postpones_it() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_table_that_is_truncated_during_every_try_is_refused() {
-    let mut site = Site::new("unsteady", "insert into orders values (1)", |it| it);
+    let mut site = Site::new("unsteady", "insert into orders values (1)", |it| it)
+        .allowing_codes(&["rows_changed_without_events"]);
     let pauses = Pauses::new();
     let planned = pauses.at("verify_has_planned");
     let verifying = pauses.run(&["verify"], &site.worker, &[&site.connector]);
@@ -160,6 +162,7 @@ fn records_or_partitions_that_vanish_during_a_comparison_prove_nothing() {
     let mut site = Site::new("vanished", create, |it| {
         it.set("publish.via.partition.root", "true")
     });
+    site.walpost.allow_any_warning();
     site.hide("delete from orders where id = 1");
     // The control: before anything vanishes, the orphan is found.
     site.deliver("update parts set id = 2 where id = 2");
@@ -213,6 +216,7 @@ fn a_repair_goes_on_for_a_row_that_has_moved_onto_an_orphaned_key() {
     let create = "alter table orders alter note set storage external;
                   insert into orders (id, note) select n, repeat(md5(n::text), 99) from generate_series(0, 3) n";
     let mut site = Site::new("moved_onto", create, crate::changes::with_placeholder);
+    site.walpost.allow_any_warning();
     site.hide("delete from orders where id in (1, 2)");
     let pauses = Pauses::new();
     let planned = pauses.at("verify_has_planned");

@@ -8,7 +8,7 @@ use crate::support::advice::{Follower, Step, paste};
 use crate::support::connector::write_files;
 use crate::support::scene::REPORT_STATISTICS;
 use crate::support::table_oracle::problems;
-use crate::support::{Connector, Postgres, Scene, Walpost};
+use crate::support::{Connector, Postgres, Scene};
 
 const ROWS: &str = "insert into orders values (1, 'a'), (2, 'b'), (3, 'c')";
 const UNPUBLISHED: [&str; 1] = ["orders changes_unpublished"];
@@ -31,7 +31,7 @@ fn publish(site: &mut Site, operations: &str) {
 fn start_with_operator(site: &mut Site) -> Follower {
     let files = write_files(&site.worker, &[&site.connector]);
     let follower = Follower::new(files.last().unwrap());
-    site.walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    site.walpost = site.walpost.again_with(files);
     follower
 }
 
@@ -50,7 +50,8 @@ fn follow_until_well(site: &mut Site, follower: &mut Follower) {
 #[test]
 fn a_delete_that_the_publication_lacked_during_a_stop_outdates_the_topic() {
     let skipping = |file: Connector| file.set("skipped.operations", "d,t");
-    let mut site = start(scene("lacked"), skipping);
+    let mut site = start(scene("lacked"), skipping)
+        .allowing_codes(&["rows_changed_without_events", "table_not_published"]);
     assert!(marks(&mut site).is_empty());
     site.connector = site.connector.without("skipped.operations");
     // The first publication never had deletes, and the second loses them.
@@ -80,7 +81,8 @@ fn a_delete_that_the_publication_lacked_during_a_stop_outdates_the_topic() {
 
 #[test]
 fn a_delete_that_only_the_connector_has_skipped_outdates_the_topic_once_deletes_are_wanted() {
-    let mut site = start(scene("unskipped"), |file| file);
+    let mut site =
+        start(scene("unskipped"), |file| file).allowing_codes(&["rows_changed_without_events"]);
     site.connector = site.connector.set("skipped.operations", "d,t");
     site.restart();
     assert_skipped_delete_is_repaired(site);
@@ -89,7 +91,8 @@ fn a_delete_that_only_the_connector_has_skipped_outdates_the_topic_once_deletes_
     let mut scene = scene("skipped_first");
     let name = scene.name.clone();
     scene.sql(&format!("create publication {name} for table orders"));
-    let site = start(scene, |file| file.set("skipped.operations", "d,t"));
+    let site = start(scene, |file| file.set("skipped.operations", "d,t"))
+        .allowing_codes(&["rows_changed_without_events"]);
     assert_skipped_delete_is_repaired(site);
 }
 
@@ -108,7 +111,11 @@ fn assert_skipped_delete_is_repaired(mut site: Site) {
 
 #[test]
 fn an_operation_that_leaves_a_running_publication_outdates_the_topic_unless_that_is_accepted() {
-    let mut site = start(scene("narrowed"), |file| file);
+    let mut site = start(scene("narrowed"), |file| file).allowing_codes(&[
+        "publication_mismatch",
+        "rows_changed_without_events",
+        "table_not_published",
+    ]);
     site.walpost.stop();
     let mut follower = start_with_operator(&mut site);
     site.walpost.wait_streaming();
@@ -137,7 +144,8 @@ fn an_operation_that_leaves_a_running_publication_outdates_the_topic_unless_that
 
 #[test]
 fn an_insert_that_the_publication_lacked_is_published_although_records_have_expired() {
-    let mut site = start(scene("lacked_insert"), |file| file);
+    let mut site =
+        start(scene("lacked_insert"), |file| file).allowing_codes(&["rows_changed_without_events"]);
     site.walpost.stop();
     let mut follower = start_with_operator(&mut site);
     site.walpost.wait_streaming();
@@ -154,7 +162,8 @@ fn an_insert_that_the_publication_lacked_is_published_although_records_have_expi
 #[test]
 fn a_comparison_gives_the_steps_that_add_an_operation_to_the_publication() {
     // The steps of `check` include ALTER SYSTEM, which would affect the other tests on a shared server.
-    let mut site = start(scene_on("widened", Postgres::private(&[])), |file| file);
+    let mut site = start(scene_on("widened", Postgres::private(&[])), |file| file)
+        .allowing_codes(&["rows_changed_without_events", "table_not_published"]);
     site.walpost.stop();
     let mut follower = start_with_operator(&mut site);
     site.walpost.wait_streaming();

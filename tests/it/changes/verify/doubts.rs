@@ -44,7 +44,8 @@ fn kept_rows_and_expired_records_raise_no_alarm_after_maintenance() {
             .set("publish.via.partition.root", "true")
             .set("publication.name", "everything")
             .set("publication.autocreate.mode", "disabled")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     marks(&mut site);
     site.scene.kafka.delete_records(&site.topic("aged"), 0, 1);
     site.deliver(&format!(
@@ -78,7 +79,8 @@ fn a_pending_comparison_outlasts_a_crash_and_obeys_the_strategy_and_the_limits()
             .set("migration.snapshot.max.rows", "2")
             .set("column.exclude.list", "public.hiding.ssn")
             .set("column.rule.mismatch.accept.list", "public[.]hiding[.].*")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     site.deliver(&"update busy set n = n + 1;".repeat(20));
     site.scene
         .sql(&["orders", "big", "busy"].map(fill_column).concat());
@@ -112,7 +114,8 @@ fn a_dismissed_difference_is_published_only_by_a_requested_snapshot() {
         "dismissed",
         "insert into orders values (1, 'a')",
         by_default,
-    );
+    )
+    .allowing_codes(&["key_changed", "rows_changed_without_events"]);
     site.scene
         .sql("alter table orders drop constraint orders_pkey, add primary key (id, note)");
     assert!(wait_compared(&mut site)[0].contains("key_changed"));
@@ -134,7 +137,8 @@ fn a_dismissed_difference_is_published_only_by_a_requested_snapshot() {
 fn the_advice_for_a_log_of_events_is_to_keep_it() {
     let mut site = Site::new("log", "insert into orders values (1, 'a')", |connector| {
         by_default(connector).set("skipped.operations", "u,d,t")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     site.scene
         .sql("alter table orders add created_at timestamptz default now()");
     assert_eq!(wait_compared(&mut site), ["orders column_added"]);
@@ -169,7 +173,8 @@ fn a_connector_that_drops_deletes_gets_its_rows_repaired_and_keeps_its_deleted_k
                 connector = connector.set(name, value);
             }
             by_default(connector)
-        });
+        })
+        .allowing_codes(&["rows_changed_without_events"]);
         marks(&mut site);
         site.deliver(&format!(
             "delete from orders where id = 2; {}",
@@ -190,11 +195,12 @@ fn an_unpublished_truncate_is_reported_and_a_restart_asks_for_no_repair() {
         by_default(connector)
             .set("publication.name", "partial")
             .set("publication.autocreate.mode", "disabled")
-    });
+    })
+    .allowing_codes(&["publication_mismatch", "rows_changed_without_events"]);
     site.scene.sql("alter table orders add n int default 1");
     assert_eq!(marks(&mut site), ["orders column_added"]);
     site.walpost.stop();
-    site.walpost = site.walpost.again().allowing_any_warning();
+    site.walpost = site.walpost.again();
     wait::until("the snapshot is complete", wait::SOON, || {
         let status = site.walpost.get("/status").body;
         assert!(!status.contains("--repair"), "{status}");

@@ -32,7 +32,13 @@ fn finds_and_repairs_drift(configure: impl FnOnce(Connector) -> Connector) {
                 .set("column.exclude.list", "public.items.secret")
                 .set("column.rule.mismatch.accept.list", "public.items.later"),
         )
-    });
+    })
+    .allowing_codes(&[
+        "name_unmatched",
+        "rows_changed_without_events",
+        "toast_value_omitted",
+        "value_replaced",
+    ]);
     site.deliver(
         "select fill(11, 12); update items set total = 0 where id in (1, 3); delete from items where id = 10;
          alter table items add later text",
@@ -137,7 +143,8 @@ fn changes_without_events_are_found_and_each_kind_of_key_is_deleted_with_its_byt
         insert into parts values (1), (2); insert into orders values (1), (2)"#;
     let mut site = Site::new("kinds", create, |it| {
         it.set("publish.via.partition.root", "true")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events", "table_partition_unknown"]);
     site.deliver(
         r#"truncate "Keyed (x)"; drop table parts_1; alter table orders add rank int default 5"#,
     );

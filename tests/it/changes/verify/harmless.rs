@@ -19,7 +19,12 @@ fn a_null_is_not_replaced_with_a_later_default() {
     let mut site = Site::new("nulls", create, |it| {
         crate::changes::with_placeholder(it)
             .set("value.converter.replace.null.with.default", "true")
-    });
+    })
+    .allowing_codes(&[
+        "rows_changed_without_events",
+        "toast_value_omitted",
+        "value_replaced",
+    ]);
     site.deliver("update orders set rank = 1 where id = 2");
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
     site.scene.sql("alter table people alter consent set default true; alter table orders alter note set default 'x'");
@@ -85,7 +90,7 @@ fn only_a_mark_in_the_record_shows_its_owner() {
                 "io.debezium.transforms.ExtractNewRecordState",
             );
         let worker = scene.worker();
-        Site::start(scene, worker, connector)
+        Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"])
     });
     let said = own.verify(&["--repair"]).expect(3);
     assert_in_order(
@@ -121,7 +126,8 @@ fn only_a_mark_in_the_record_shows_its_owner() {
 #[test]
 fn a_repair_publishes_what_an_aged_topic_lacks() {
     let create = "alter table orders add amount numeric(4, 1) not null; insert into orders values (1, '', 1), (2, '', 2)";
-    let mut site = Site::new("aged", create, |it| it.set("errors.tolerance", "all"));
+    let mut site = Site::new("aged", create, |it| it.set("errors.tolerance", "all"))
+        .allowing_codes(&["event_dropped", "rows_changed_without_events"]);
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
     site.deliver("insert into orders values (3, '', 'NaN')");
     assert_eq!(

@@ -18,7 +18,13 @@ fn a_table_that_cannot_be_compared_is_refused_by_name() {
     let mut site = Site::new("refusals", create, |it| {
         it.set("column.exclude.list", "public.hidden.ssn")
             .set("column.rule.mismatch.strategy", "warn")
-    });
+    })
+    .allowing_codes(&[
+        "name_unmatched",
+        "rows_changed_without_events",
+        "table_not_published",
+        "table_withheld",
+    ]);
     site.scene.sql("alter table hidden rename ssn to number");
     site.verify(&[]).expect(0).says(&[
         "public.keyless: not compared: the table has no primary key",
@@ -153,7 +159,8 @@ fn without_its_start_or_a_snapshot_a_topic_is_only_partly_verified() {
                   insert into orders values (1), (2), (3)";
     let mut site = Site::new("expired", create, |it| {
         it.set("snapshot.include.collection.list", "public.orders")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
     site.hide("delete from orders where id = 3");
     let result = site.result(&["--repair"], "partly_verified");
@@ -181,7 +188,8 @@ fn a_delete_that_would_miss_its_record_is_refused() {
     scene
         .kafka
         .create_topic(&crate::changes::topic(&scene, "tagged"), 1, &[]);
-    let mut site = Site::start(scene, worker, connector);
+    let mut site =
+        Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"]);
     let mut value = json(&tail(&site.scene, "orders").exactly(20)[0].value);
     value["source"]["table"] = "tagged".into();
     for id in ["no uuid", "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11"] {
@@ -252,7 +260,7 @@ fn nothing_is_deleted_from_a_topic_with_another_connectors_records() {
                     .set("transforms.unwrap.type", UNWRAP);
             }
             let worker = scene.worker();
-            Site::start(scene, worker, connector)
+            Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"])
         });
         if unwraps && headers == "false" {
             let said = [
@@ -284,7 +292,8 @@ fn nothing_is_deleted_from_a_topic_with_another_connectors_records() {
 
 #[test]
 fn a_repair_that_the_connector_cannot_publish_is_reported() {
-    let mut site = Site::new("too_large", "", |it| it.set("flush.lsn.source", "false"));
+    let mut site = Site::new("too_large", "", |it| it.set("flush.lsn.source", "false"))
+        .allowing_codes(&["incremental_snapshot_failed", "rows_changed_without_events"]);
     site.hide("insert into orders values (1, repeat('x', 2000000))");
     // With compression in its file, the command finds that the row fits.
     site.connector = site
@@ -331,7 +340,8 @@ fn rows_that_stay_in_another_topic_or_under_an_older_key_schema_are_not_verified
                   insert into parts values (1), (2); insert into orders values (1), (2)";
     let mut site = Site::new("left_over", create, |it| {
         it.converters("schemas.enable", "true")
-    });
+    })
+    .allowing_codes(&["key_changed", "rows_changed_without_events"]);
     site.result(&[], "verified");
     site.deliver("drop table parts_1; alter table orders alter id type bigint; delete from orders where id = 2");
     // Without the mark, old keys are compared by their decoded values.
@@ -362,7 +372,8 @@ fn a_table_that_row_filters_split_needs_a_limit_for_its_deletes() {
     ));
     let worker = scene.worker();
     let connector = every_table(&scene).set("publication.autocreate.mode", "disabled");
-    let mut site = Site::start(scene, worker, connector);
+    let mut site =
+        Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"]);
     site.hide(r#"update "Part" set id = 3 where id = 4"#);
     site.verify(&["--repair"])
         .expect(3)

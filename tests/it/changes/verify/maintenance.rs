@@ -56,6 +56,7 @@ fn harmless_maintenance_leaves_both_modes_well() {
     let mut relay = outbox.spawn().allowing_any_warning();
     relay.wait_streaming();
     let mut site = start(changes);
+    site.walpost.allow_any_warning();
     outbox.event("k", 1);
     outbox.sql("create role heir superuser");
 
@@ -154,7 +155,8 @@ fn the_alarm_after_a_longer_column_list_names_that_list() {
         .set("publication.autocreate.mode", "disabled")
         .set("column.rule.mismatch.accept.list", "public.orders.note");
     let worker = scene.worker();
-    let mut site = Site::start(scene, worker, connector);
+    let mut site =
+        Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"]);
     assert!(marks(&mut site).is_empty());
     site.scene.sql(&format!(
         "alter publication {name} set table orders (id, note)"

@@ -23,6 +23,7 @@ use serde_json::Value;
 
 use super::{connector, scene, topic};
 use crate::support::command::{Finished, run_files};
+use crate::support::connector::write_files;
 use crate::support::{Connector, Scene, Walpost, Worker};
 
 /// A running connector.
@@ -44,7 +45,7 @@ impl Site {
     }
 
     fn start(scene: Scene, worker: Worker, connector: Connector) -> Self {
-        let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+        let mut walpost = Walpost::start(&worker, &[&connector]);
         walpost.wait_streaming();
         Self {
             walpost,
@@ -54,9 +55,16 @@ impl Site {
         }
     }
 
+    /// As [`Walpost::allowing_codes`], also after a restart.
+    fn allowing_codes(mut self, allowed: &[&'static str]) -> Self {
+        self.walpost.allow_codes(allowed);
+        self
+    }
+
     fn restart(&mut self) {
         self.walpost.stop();
-        self.walpost = Walpost::start(&self.worker, &[&self.connector]).allowing_any_warning();
+        let files = write_files(&self.worker, &[&self.connector]);
+        self.walpost = self.walpost.again_with(files);
         self.walpost.wait_streaming();
     }
 

@@ -46,6 +46,7 @@ fn after_a_lost_slot_a_repair_publishes_the_deletes_and_clears_the_warning() {
         site.walpost = Walpost::start(&site.worker, &[&site.connector]).allowing("is gone");
         site.walpost.wait_streaming();
         site.restart();
+        site.walpost.allow_any_warning();
         run(&["status", &site.url()])
             .expect(3)
             .says(&[GAP, "walpost verify --repair"]);
@@ -76,7 +77,8 @@ fn after_a_lost_slot_a_repair_publishes_the_deletes_and_clears_the_warning() {
 #[test]
 fn a_skipped_row_warns_until_a_comparison_of_all_tables_has_followed_it() {
     let create = "create table prices (id int primary key, amount numeric(4, 1) not null)";
-    let mut site = Site::new("skipped", create, |it| it.set("errors.tolerance", "all"));
+    let mut site = Site::new("skipped", create, |it| it.set("errors.tolerance", "all"))
+        .allowing_codes(&["event_dropped", "rows_changed_without_events"]);
     site.deliver("insert into prices values (1, 'NaN'), (2, 2)");
     site.restart();
     assert!(site.warnings().contains("a row was skipped"));
@@ -120,6 +122,7 @@ fn a_skipped_row_warns_until_a_comparison_of_all_tables_has_followed_it() {
 #[test]
 fn an_offset_that_skips_changes_warns_until_the_operator_dismisses_it() {
     let mut site = Site::new("dismissed", "insert into orders values (1), (2)", |it| it);
+    site.walpost.allow_any_warning();
     site.scene.kafka.delete_records(&site.topic("orders"), 0, 1);
     site.walpost.stop();
     wait::until("the slot is free", wait::SOON, || {
@@ -173,6 +176,7 @@ fn after_a_promotion_without_slot_synchronization_the_procedure_makes_the_topic_
         .set("snapshot.mode", "when_needed");
     let worker = scene.worker();
     let mut site = Site::start(scene, worker, connector);
+    site.walpost.allow_any_warning();
     wait_replayed(&mut site.scene, &standby);
 
     // Kafka gets changes that the standby never has.

@@ -39,8 +39,10 @@ fn has_level(walpost: &mut Walpost, level: &str) -> bool {
 
 #[test]
 fn differences_raise_the_level_of_the_active_process_behind_a_load_balancer() {
-    let mut site = Site::new("scheduled", "insert into orders values (1, 'a')", |it| it);
-    let mut standby = Walpost::start(&site.worker, &[&site.connector]).allowing_any_warning();
+    let mut site = Site::new("scheduled", "insert into orders values (1, 'a')", |it| it)
+        .allowing_codes(&["rows_changed_without_events"]);
+    let mut standby =
+        Walpost::start(&site.worker, &[&site.connector]).allowing_codes(&["standby_unfenced"]);
     standby.wait_ready();
     // The connector's periodic check would alert by itself after an altered publication.
     let mut stale = json(&tail(&site.scene, "orders").exactly(1)[0].value);

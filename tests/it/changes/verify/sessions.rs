@@ -34,7 +34,8 @@ fn tables_share_a_session_unless_they_need_other_settings() {
     }
     let worker = scene.worker();
     let connector = every_table(&scene);
-    let mut site = Site::start(scene, worker, connector);
+    let mut site =
+        Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"]);
 
     let equal = log_of_comparison(&mut site, "verified", "9 equal");
     // One for the tables before t5, one for t5, and one for the rest.

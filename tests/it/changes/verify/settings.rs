@@ -12,7 +12,7 @@ use crate::support::advice::{Follower, Step, paste};
 use crate::support::connector::write_files;
 use crate::support::registry::{CONFLUENT_API, Registry};
 use crate::support::table_oracle::problems;
-use crate::support::{Connector, Walpost, consumer};
+use crate::support::{Connector, consumer};
 
 const KAFKA: &str = "org.apache.kafka.connect.transforms";
 
@@ -60,7 +60,7 @@ fn assert_steps_correct(site: &mut Site, output: &str, suffix: &str) -> Follower
     site.walpost.stop();
     let files = write_files(&site.worker, &[&site.connector]);
     let mut follower = Follower::new(files.last().unwrap());
-    site.walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    site.walpost = site.walpost.again_with(files);
     site.walpost.wait_streaming();
     let client = site.scene.client();
     let status = follower
@@ -102,7 +102,7 @@ fn the_old_keys_of_a_changed_setting_are_deleted_from_their_topic() {
         file.set("key.converter.schemas.enable", "true")
     }];
     for change in changes {
-        let mut site = site("set_key", |file| file);
+        let mut site = site("set_key", |file| file).allowing_codes(&["key_changed"]);
         restart_with(&mut site, change);
         write(&mut site);
         assert_eq!(marks(&mut site), ["item key_changed"]);
@@ -112,7 +112,7 @@ fn the_old_keys_of_a_changed_setting_are_deleted_from_their_topic() {
 
 #[test]
 fn a_setting_that_is_changed_back_leaves_its_keys_outdated() {
-    let mut site = site("set_back", |file| file);
+    let mut site = site("set_back", |file| file).allowing_codes(&["key_changed"]);
     let original = site.connector.clone();
     restart_with(&mut site, extracting_key);
     write(&mut site);
@@ -143,7 +143,8 @@ fn changes_that_a_transform_has_dropped_outdate_the_topic_once_it_keeps_them() {
                     &format!("{KAFKA}.predicates.TopicNameMatches"),
                 )
                 .set(PATTERN, ".*other")
-        });
+        })
+        .allowing_codes(&["rows_changed_without_events"]);
         restart_with(&mut site, |file| file.set(property, dropping));
         write(&mut site);
         site.deliver("insert into item values (10, 10, 'new')");
@@ -162,7 +163,7 @@ fn changes_that_a_transform_has_dropped_outdate_the_topic_once_it_keeps_them() {
 
 #[test]
 fn a_comparison_with_the_earlier_file_clears_no_changed_key() {
-    let mut site = site("set_stale", |file| file);
+    let mut site = site("set_stale", |file| file).allowing_codes(&["key_changed"]);
     let original = site.connector.clone();
     restart_with(&mut site, extracting_key);
     assert_eq!(marks(&mut site), ["item key_changed"]);
@@ -187,7 +188,8 @@ fn old_keys_that_cannot_be_deleted_lead_to_a_new_topic() {
         },
     ];
     for change in changes {
-        let mut site = site("set_columns", |file| file);
+        let mut site = site("set_columns", |file| file)
+            .allowing_codes(&["key_changed", "rows_changed_without_events"]);
         restart_with(&mut site, change);
         write(&mut site);
         assert_eq!(marks(&mut site), ["item key_changed"]);
@@ -212,7 +214,11 @@ fn a_new_topic_gets_the_rows_of_all_tables_that_shared_the_earlier_one() {
         .set("transforms.route.type", &format!("{KAFKA}.RegexRouter"))
         .set("transforms.route.regex", "(.+)[.](other|keyless)")
         .set("transforms.route.replacement", "$1.item");
-    let mut site = Site::start(site.scene, site.worker, connector);
+    let mut site = Site::start(site.scene, site.worker, connector).allowing_codes(&[
+        "key_changed",
+        "rows_changed_without_events",
+        "table_published_late",
+    ]);
     site.deliver("update item set v = 'new'; insert into other values (10, 'other')");
     restart_with(&mut site, |file| {
         file.set("message.key.columns", "public.item:tenant,id")
@@ -223,7 +229,7 @@ fn a_new_topic_gets_the_rows_of_all_tables_that_shared_the_earlier_one() {
     let files = write_files(&site.worker, &[&site.connector]);
     let mut follower = Follower::new(files.last().unwrap());
     let command = format!("walpost verify --table public.item {}", files.join(" "));
-    site.walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    site.walpost = site.walpost.again_with(files);
     site.walpost.wait_streaming();
     let said = paste(&command, site.walpost.port())
         .expect(2)
@@ -239,7 +245,7 @@ fn a_new_topic_gets_the_rows_of_all_tables_that_shared_the_earlier_one() {
 
 #[test]
 fn a_topic_whose_keys_were_moved_is_replaced_by_a_new_one() {
-    let mut site = site("set_grown", |file| file);
+    let mut site = site("set_grown", |file| file).allowing_codes(&["rows_changed_without_events"]);
     site.scene.kafka.grow_topic(&site.topic("item"), 5);
     let confirmed = format!("{}:5", site.topic("item"));
     restart_with(&mut site, |file| {
@@ -261,7 +267,7 @@ fn a_topic_whose_keys_were_moved_is_replaced_by_a_new_one() {
 
 #[test]
 fn a_new_topic_lacks_the_rows_and_an_earlier_one_keeps_the_deleted_rows() {
-    let mut site = site("set_topic", |file| file);
+    let mut site = site("set_topic", |file| file).allowing_codes(&["rows_changed_without_events"]);
     let original = site.connector.clone();
     restart_with(&mut site, with_suffix);
     write(&mut site);
@@ -309,7 +315,8 @@ fn a_comparison_that_lacks_usage_on_the_schema_of_a_type_prints_the_grant() {
                   create table felt (id moods.mood primary key); insert into felt values ('sad'), ('glad')";
     let mut site = Site::new("usage", create, |file| {
         file.set("include.unknown.datatypes", "true")
-    });
+    })
+    .allowing_codes(&["rows_changed_without_events"]);
     let role = format!("{}_verifier", site.scene.name);
     site.scene.sql(&format!(
         "create role {role} login replication password 'secret';

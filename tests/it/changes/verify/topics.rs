@@ -41,7 +41,7 @@ fn wait_for_note(site: &mut Site) -> Value {
 /// Starts the stopped connector from `files`, and takes the steps with which it refuses or notes something.
 fn start_and_follow(site: &mut Site, files: Vec<String>) {
     let mut follower = Follower::new(files.last().unwrap());
-    site.walpost = Walpost::start_files(files, &[]).allowing_any_warning();
+    site.walpost = site.walpost.again_with(files);
     follower
         .follow(&mut site.walpost, site.scene.client())
         .unwrap_or_else(|failure| panic!("{failure}\n{}", follower.transcript));
@@ -50,7 +50,11 @@ fn start_and_follow(site: &mut Site, files: Vec<String>) {
 #[test]
 fn keys_stay_in_their_partitions_when_their_topic_grows() {
     for transport in [Transport::Librdkafka, Transport::Batching] {
-        let mut site = site("grown", |file| file.transport(transport));
+        let mut site = site("grown", |file| file.transport(transport)).allowing_codes(&[
+            "key_changed",
+            "partitioning_changed",
+            "rows_changed_without_events",
+        ]);
         let topic = site.topic("item");
         site.scene.kafka.grow_topic(&topic, 5);
         write(&mut site);
@@ -107,7 +111,8 @@ fn keys_stay_in_their_partitions_after_a_reset() {
         .clone()
         .set("snapshot.mode", "no_data")
         .set("snapshot.existing.slot", "stream");
-    let mut site = Site::start(site.scene, site.worker, connector);
+    let mut site = Site::start(site.scene, site.worker, connector)
+        .allowing_codes(&["existing_rows_unverified"]);
     site.deliver("update item set v = 'newer'");
     wait_until_topic_is_table(&mut site, "");
     let records = consumer::read(&site.scene.kafka.bootstrap(), &[&topic]);
@@ -129,7 +134,8 @@ fn another_partitioner_needs_a_new_topic_or_a_confirmation() {
         .connector
         .clone()
         .set("partitioning.confirmed", "fnv1a_random");
-    let mut site = Site::start(site.scene, site.worker, site.connector);
+    let mut site = Site::start(site.scene, site.worker, site.connector)
+        .allowing_codes(&["partitioning_changed", "rows_changed_without_events"]);
     assert!(marks(&mut site).is_empty());
     site.walpost.stop();
 
@@ -146,6 +152,7 @@ fn a_recreated_topic_gets_a_snapshot_over_all_its_partitions() {
         file.set("migration.strategy", "snapshot")
             .without("migration.snapshot.max.rows")
     });
+    site.walpost.allow_any_warning();
     let topic = site.topic("item");
     // The table is idle, so no record shows the new topic.
     site.deliver("update item set v = 'new'");
@@ -158,6 +165,7 @@ fn a_recreated_topic_gets_a_snapshot_over_all_its_partitions() {
     site.walpost.stop();
     site.scene.kafka.delete_topic(&topic);
     let mut site = Site::start(site.scene, site.worker, site.connector);
+    site.walpost.allow_any_warning();
     site.deliver("update item set v = 'newer' where id = 1");
     wait_until_topic_is_table(&mut site, "");
     wait::until("the topic is no longer outdated", wait::SOON, || {

@@ -107,7 +107,7 @@ fn switch_over(deployment: Deployment, mut shop: Outbox) -> Outbox {
 fn with_an_outbox(kind: Green) {
     let mut page = Procedure::open(PAGE, "Blue/green with an outbox");
     let blue = blue_server();
-    let mut outbox = shop_on(&blue);
+    let mut outbox = shop_on(&blue).with_faults();
     page.name_slot("shop_outbox", &outbox);
     page.name_server("$BLUE", &blue, &outbox);
     outbox.deliver(1..=6);
@@ -145,7 +145,7 @@ fn an_outbox_moves_to_an_upgraded_cluster() {
 fn change_events_skip_the_intermediate_changes() {
     let mut page = Procedure::open(PAGE, "Blue/green with change events");
     let blue = blue_server();
-    let mut shop = shop_on(&blue);
+    let mut shop = shop_on(&blue).with_faults();
     shop.scene.sql(&format!(
         "{}; insert into orders values (1, 'old'), (2, 'old');
          grant select on orders to walpost; create publication {} for table orders",

@@ -12,7 +12,7 @@ use crate::support::{Walpost, consumer};
 fn change(mut shop: Outbox, property: &str, value: &str, write: fn(&mut Outbox, i64)) -> Outbox {
     let mut page = Procedure::open("docs/routine-changes.md", "Change a setting");
     let files = write_files(&shop.worker, &[&shop.connector]);
-    let mut walpost = Walpost::start_files(files.clone(), &[]).allowing_any_warning();
+    let mut walpost = Walpost::start_files(files.clone(), &[]).allowing_codes(&["config_edited"]);
     walpost.wait_streaming();
     let old_address = format!("127.0.0.1:{}", walpost.port());
     page.replace("column.exclude.list", property);
@@ -49,7 +49,7 @@ fn with_an_outbox() {
 
 #[test]
 fn with_change_events() {
-    let mut shop = Outbox::new("setting");
+    let mut shop = Outbox::new("setting").allowing_codes(&["rows_changed_without_events"]);
     shop.scene
         .sql("create table orders (id int primary key, card text)");
     let topic = changes::topic(&shop.scene, "orders");

@@ -40,7 +40,7 @@ fn pair(page: &mut Procedure, major: u32) -> (Outbox, Arc<Postgres>) {
     standby.set("wal_retrieve_retry_interval", "200ms");
     standby.set("wal_receiver_status_interval", "1s");
     standby.start();
-    let mut outbox = with_hosts(shop_on(&primary), [&primary, &standby]);
+    let mut outbox = with_hosts(shop_on(&primary).with_faults(), [&primary, &standby]);
     page.name_server("$PRIMARY", &primary, &outbox);
     page.name_server("$REPLICA", &standby, &outbox);
     page.name_slot("shop_outbox", &outbox);
@@ -190,7 +190,7 @@ fn patroni_switches_over_recreates_the_slot_and_promotes_a_lagging_replica() {
     db2.hand_over();
     patroni.add("db1", &db1);
     patroni.add("db2", &db2);
-    let mut outbox = with_hosts(shop_on(&db1), [&db1, &db2])
+    let mut outbox = with_hosts(shop_on(&db1).with_faults(), [&db1, &db2])
         .set("offset.gap.strategy", "recover")
         .set("snapshot.existing.slot", "snapshot");
     page.name_slot("shop_outbox", &outbox);

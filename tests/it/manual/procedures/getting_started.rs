@@ -34,11 +34,7 @@ fn from_init_to_an_event_a_poison_event_a_recovery_and_a_sink() {
     let cluster = Kafka::start(&kafka::Options::default());
     let postgres = Postgres::private(&[("track_commit_timestamp", "on")]);
     let scene = Scene::bare("tutorial", postgres, cluster);
-    let mut outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    };
+    let mut outbox = Outbox::with(scene.connector(), scene);
     let (name, bootstrap) = (outbox.scene.name.clone(), outbox.scene.kafka.bootstrap());
     let topic = format!("outbox.event.{name}");
     let open = |heading| {
@@ -118,11 +114,7 @@ fn build_a_read_model(outbox: &Outbox, publish: &Procedure) {
 #[test]
 fn from_init_to_change_events_without_a_column() {
     let scene = Scene::bare("tutorial", Postgres::private(&[]), Kafka::shared());
-    let mut shop = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    };
+    let mut shop = Outbox::with(scene.connector(), scene);
     let bootstrap = shop.scene.kafka.bootstrap();
     // The page shows the order of a single partition.
     let topic = format!("{}.changes.public.customers", shop.scene.name);

@@ -107,7 +107,7 @@ fn records(kafka: &Kafka, topic: &str) -> Vec<Record> {
 
 /// An outbox with exactly-once delivery, and a sink of its events into the same database.
 fn shop_with_view() -> (Outbox, Connector) {
-    let mut outbox = shop();
+    let mut outbox = shop().with_faults();
     outbox.worker = outbox.scene.worker_for(true);
     outbox.scene.sql(&scene::file("inbox.sql"));
     outbox.scene.sql(VIEW);
@@ -233,7 +233,8 @@ fn another_kafka_cluster() {
     complete.connector = with_dead_letters(complete.connector);
     let view = with_dead_letters(view);
     fill(&mut complete, &view);
-    let (mut at_least_once, (mut exactly_once, lagging_view)) = (shop(), shop_with_view());
+    let (mut at_least_once, (mut exactly_once, lagging_view)) =
+        (shop().with_faults(), shop_with_view());
     at_least_once.deliver(1..=6);
     exactly_once.deliver(1..=6);
 

@@ -78,7 +78,7 @@ fn expect_recovery(walpost: &mut Walpost, cause: &str) -> String {
 #[test]
 fn a_lost_slot() {
     let mut page = Procedure::open("docs/recovery.md", "With an outbox");
-    let mut outbox = shop().set("offset.gap.strategy", "stop");
+    let mut outbox = shop().with_faults().set("offset.gap.strategy", "stop");
     outbox.deliver(1..=6);
     outbox.insert(7..=9);
     outbox.scene.drop_slot();
@@ -95,7 +95,7 @@ fn a_lost_slot() {
 #[test]
 fn a_lost_slot_with_change_events() {
     let mut page = Procedure::open("docs/recovery.md", "With change events");
-    let mut shop = Outbox::new("lost");
+    let mut shop = Outbox::new("lost").with_faults();
     shop.scene.sql(changes::ORDERS);
     shop.scene.sql("insert into orders values (1), (2)");
     let topic = changes::topic(&shop.scene, "orders");
@@ -124,7 +124,7 @@ fn a_poison_event_is_kept_and_replayed() {
     let mut page = Procedure::open(PAGE, "Keep the event in a dead-letter queue");
     page.replace("key=4711", "key=k1");
     page.replace("--key 4711", "--key k1");
-    let mut outbox = Outbox::new("poison");
+    let mut outbox = Outbox::new("poison").allowing_codes(&["event_dead_lettered"]);
     let topic = outbox.topic();
     let small_limit = [("max.message.bytes", "10000")];
     outbox.scene.kafka.create_topic(&topic, 1, &small_limit);
@@ -156,7 +156,7 @@ fn a_poison_event_is_kept_and_replayed() {
 #[test]
 fn an_event_did_not_arrive() {
     let mut page = Procedure::open("docs/missing-event.md", "A consumer lacks an outbox event");
-    let mut outbox = shop();
+    let mut outbox = shop().with_faults();
     outbox.deliver(1..=8);
     outbox.lose(9..=9);
     let lost = "select id::text from outbox where version = 9";
@@ -176,6 +176,11 @@ fn an_event_did_not_arrive() {
 fn one_schema_per_tenant() {
     let mut page = Procedure::open("docs/outbox-reference.md", "One schema per tenant");
     let mut outbox = shop()
+        .allowing_codes(&[
+            "recovery_completed",
+            "table_not_published",
+            "table_published_late",
+        ])
         .set("table.include.list", r"public\.outbox,t\d+\.outbox")
         .set("offset.gap.strategy", "recover");
     page.replace("'4711'", "'k1'");

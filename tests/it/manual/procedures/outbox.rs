@@ -98,11 +98,7 @@ fn a_row_becomes_the_record_of_the_page_also_for_a_second_service() {
         Postgres::private(&[("track_commit_timestamp", "on")]),
         Kafka::shared(),
     );
-    let mut shop = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    };
+    let mut shop = Outbox::with(scene.connector(), scene);
     let (name, bootstrap) = (shop.scene.name.clone(), shop.scene.kafka.bootstrap());
     let billing = format!("{name}_billing");
     let open = |heading| {

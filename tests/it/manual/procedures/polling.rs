@@ -21,11 +21,7 @@ fn cut_over_and_roll_back(column: &str, unsent: &str, sent: &str) {
     let table = page.split("```").nth(1).unwrap().trim_start_matches("sql");
     scene.sql("create type state as enum ('PENDING', 'SENT')");
     scene.sql(&table.replace("sent_at     timestamptz", column));
-    let outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector(),
-        scene,
-    };
+    let outbox = Outbox::with(scene.connector(), scene);
     let (topic, bootstrap) = (outbox.topic(), outbox.scene.kafka.bootstrap());
     outbox.scene.kafka.create_topic(&topic, 6, &[]);
     let polled = PolledTable {

@@ -46,11 +46,7 @@ impl Routines {
         scene.postgres = production;
         scene.reconnect();
         scene.sql(&mode.schema);
-        let shop = Outbox {
-            worker: scene.worker(),
-            connector: scene.connector(),
-            scene,
-        };
+        let shop = Outbox::with(scene.connector(), scene);
         let first_page = open("Set up the next environment", &shop);
         let mut routines = Self {
             mode,
@@ -163,7 +159,7 @@ impl Routines {
 
         let mut walpost = page
             .start_with_own_file(4, &self.shop)
-            .allowing_any_warning();
+            .allowing_codes(&["recovery_completed", "table_published_late"]);
         self.expect_rows("refunds", &[2, 3]);
         walpost.wait_ready();
         self.insert("refunds", 5);

@@ -18,7 +18,7 @@ fn upgrade_from(old_bin: &Path) {
         page.replace(&format!("${age}_DATA"), server.folder().display());
     }
     old.start();
-    let mut outbox = shop_on(&old);
+    let mut outbox = shop_on(&old).with_faults();
     let mut walpost = outbox.start();
     outbox.insert(1..=6);
     outbox.catch_up();
@@ -53,7 +53,7 @@ fn pg_upgrade_keeps_the_slot() {
 #[test]
 fn another_postgres_server() {
     let mut page = Procedure::open(PAGE, "Move to another Postgres server");
-    let mut outbox = shop();
+    let mut outbox = shop().with_faults();
     let old = outbox.scene.postgres.clone();
     let new = Postgres::new_cluster(old.bin());
     new.start();

@@ -109,7 +109,7 @@ fn a_payload_without_its_member_is_poison_until_the_file_asks_for_tombstones() {
         .connector()
         .router("computed.json.v", "${payload.data}")
         .router(PAYLOAD, "v");
-    let mut walpost = Walpost::start(&worker, &[&connector]).allowing_any_warning();
+    let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
     scene.sql(
         r#"insert into outbox values (1, 'order', 'k', '{"data":1}'), (2, 'order', 'k', '{}')"#,

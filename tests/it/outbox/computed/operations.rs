@@ -41,7 +41,7 @@ fn states_of_key(outbox: &Outbox, key: &str) -> String {
 
 #[test]
 fn recovery_repair_locate_and_check_use_the_computed_key_and_topic() {
-    let mut outbox = outbox();
+    let mut outbox = outbox().with_faults();
     let mut walpost = outbox.start();
     insert(&mut outbox, "order", &[1, 2], "1");
     outbox.catch_up();
@@ -80,7 +80,7 @@ fn recovery_repair_locate_and_check_use_the_computed_key_and_topic() {
 #[test]
 fn a_poison_value_blocks_its_computed_key_and_stays_unsent_until_its_replay() {
     const KEYLESS: &str = "7b1c0e52-3a41-4c6e-9d10-5f2a8e4b6c01";
-    let outbox = outbox();
+    let outbox = outbox().allowing_codes(&["event_dead_lettered"]);
     let letters = outbox.scene.topic("dead");
     let mut outbox = outbox
         .set("errors.tolerance", "all")

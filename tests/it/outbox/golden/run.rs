@@ -15,6 +15,49 @@ use crate::support::{
     random, wait,
 };
 
+/// The cases have odd settings, rows and migrations on purpose, and some of them end with an error.
+const WARNINGS: &[&str] = &[
+    "column_exposed",
+    "column_missing",
+    "column_omitted",
+    "column_rule_mismatch",
+    "column_undecided",
+    "config_invalid",
+    "config_warning",
+    "event_dropped",
+    "events_missing",
+    "events_near_retention",
+    "existing_rows_unverified",
+    "header_conflict",
+    "json_expansion_lossy",
+    "key_changed",
+    "key_incomplete",
+    "key_unreliable",
+    "name_unmatched",
+    "offset_missing",
+    "outbox_row_updated",
+    "poison_event",
+    "publication_mismatch",
+    "publication_missing",
+    "recovery_completed",
+    "recovery_order_unknown",
+    "replica_identity_not_full",
+    "rows_changed_without_events",
+    "slot_orphaned",
+    "slot_shared",
+    "snapshot_repeated",
+    "table_missing",
+    "table_not_published",
+    "table_not_routed",
+    "table_partition_unknown",
+    "table_published_late",
+    "table_renamed",
+    "table_withheld",
+    "toast_value_omitted",
+    "value_replaced",
+    "verification_failed",
+];
+
 /// Why a case is not what it should be.
 pub(super) enum Failure {
     /// The server does not know the case's SQL.
@@ -164,7 +207,7 @@ impl Stage {
             self.kafka.create_topics(&topics, &[("retention.ms", "-1")]);
         }
         let connector = self.connector(case, properties, &sessions.database);
-        let mut walpost = Walpost::start(&self.worker, &[&connector]).allowing_any_warning();
+        let mut walpost = Walpost::start(&self.worker, &[&connector]).allowing_codes(WARNINGS);
         let slot = case.config.get("slot.name").map_or("debezium", |it| it);
         let streams = wait_streaming(&mut walpost, sessions, slot)?;
 
@@ -352,7 +395,10 @@ fn await_failure(walpost: &mut Walpost) -> Result<(), String> {
         std::thread::sleep(wait::POLL);
     }
     match walpost.wait_exit(wait::SOON).code() {
-        Some(2..=4) => Ok(()),
+        Some(code @ 2..=4) => {
+            walpost.expect_exit(code, &[]);
+            Ok(())
+        }
         code => Err(format!(
             "exit code {code:?}: {}",
             last_complaint(&walpost.log())

@@ -20,7 +20,7 @@ fn stopped_after(setup: &str) -> Streamed {
     let mut scene = Scene::on("streaming", server(), Kafka::shared());
     scene.sql(setup);
     let mut it = Streamed::on(scene, false).set("publish.via.partition.root", "true");
-    let mut walpost = it.spawn().allowing_any_warning();
+    let mut walpost = it.spawn();
     walpost.wait_streaming();
     it.catch_up();
     walpost.stop();
@@ -57,6 +57,20 @@ fn event_in(table: &str, n: i64) -> String {
     events(n..=n).replace("into outbox", &format!("into {table}"))
 }
 
+/// What a table can cause that enters the publication or leaves it again.
+const WARNINGS: &[&str] = &[
+    "name_unmatched",
+    "publication_mismatch",
+    "recovery_completed",
+    "recovery_rejected",
+    "rows_deleted_before_publication",
+    "table_not_published",
+    "table_partition_unknown",
+    "table_partition_unsent",
+    "table_published_late",
+    "table_renamed",
+];
+
 /// Commits `ddl` while a streamed transaction is behind a savepoint. That one rolls back, and commits
 /// event 1; `undo` follows. The server decodes all this afterwards, and ends the block that has the
 /// new catalog at the rolled-back rows.
@@ -75,7 +89,7 @@ fn assert_delivered_despite(mut it: Streamed, ddl: &str, undo: &str, ddl_is_olde
     writer.batch_execute(&rest).unwrap();
     it.scene.sql(undo);
 
-    let mut walpost = it.spawn().allowing_any_warning();
+    let mut walpost = it.spawn().allowing_codes(WARNINGS);
     walpost.wait_streaming();
     it.assert_published([1]);
     assert_fallbacks(&walpost, &[ROLLED_BACK]);
@@ -156,7 +170,7 @@ fn assert_delivered_despite_unreported_rollback(
     undo: &str,
 ) {
     it.scene.sql("create table uncached (n int)");
-    let mut walpost = it.spawn().allowing_any_warning();
+    let mut walpost = it.spawn().allowing_codes(WARNINGS);
     walpost.wait_streaming();
     let mut writer = it.begin(
         "savepoint s; insert into other (note) select '' from generate_series(1, 5000);
@@ -174,7 +188,7 @@ fn assert_delivered_despite_unreported_rollback(
     (writer.batch_execute(&format!("rollback to s; {event} commit"))).unwrap();
     it.scene.sql(undo);
 
-    let mut walpost = it.spawn().allowing_any_warning();
+    let mut walpost = it.spawn().allowing_codes(WARNINGS);
     walpost.wait_streaming();
     it.assert_published([1]);
     walpost.stop();
@@ -293,7 +307,7 @@ fn ddl_on_other_tables_causes_no_fallback() {
 fn ddl_on_a_discarded_table_causes_a_fallback_only_after_many_transactions() {
     for (transactions, fallbacks) in [(1_000, &[][..]), (100_001, &[CHANGED])] {
         let mut it = with_own_publication("", "all tables", "public.outbox");
-        let mut walpost = it.spawn().allowing_any_warning();
+        let mut walpost = it.spawn();
         walpost.wait_streaming();
         let mut client = it.begin(&format!("alter table other add flag bool; {BULK}"));
         it.scene.sql(&format!(
@@ -326,7 +340,13 @@ fn a_transaction_sees_its_own_changes_of_the_publication() {
     ];
     for (before, during, published) in cases {
         let mut it = Streamed::new(false).set("publication.mismatch.strategy", "warn");
-        let mut walpost = it.start().allowing_any_warning();
+        let mut walpost = it.start().allowing_codes(&[
+            "publication_mismatch",
+            "recovery_completed",
+            "rows_deleted_before_publication",
+            "table_not_published",
+            "table_published_late",
+        ]);
         let alter = format!("alter publication {}", it.scene.name);
         it.scene.sql(&format!("{alter} {before}"));
         around_another_writer(&mut it, &format!("{alter} {during}"));

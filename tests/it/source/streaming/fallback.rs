@@ -154,7 +154,12 @@ fn an_older_relation_message_does_not_replace_a_newer_one() {
     it.scene.sql(&events(3..=3));
     it.assert_published(1..=3);
     assert_fallbacks(&walpost, &[CHANGED]);
-    walpost.allow_any_warning();
+    walpost.allow_codes(&[
+        "name_unmatched",
+        "publication_mismatch",
+        "table_not_published",
+        "table_renamed",
+    ]);
     walpost.stop();
 }
 
@@ -191,7 +196,7 @@ fn a_failed_fallback_is_continued_by_the_next_attempt() {
     it.scene.sql(&format!("select pg_advisory_unlock({key})"));
     it.assert_published(1..=100);
     assert_fallbacks(&walpost, &[FULL]);
-    walpost.allow_any_warning();
+    walpost.allow_codes(&["slot_in_use", "transient_error"]);
     walpost.stop();
 }
 
@@ -226,7 +231,7 @@ fn an_offset_inside_a_transaction_means_the_same_in_both_protocols() {
         let mut it = with_messages()
             .set("slot.streaming", first)
             .set("producer.override.max.request.size", "3000");
-        let mut walpost = it.spawn().allowing_any_warning();
+        let mut walpost = it.spawn();
         walpost.wait_streaming();
         it.scene.sql(&events(1..=1));
         // A compressible payload stays out of TOAST, whose records would come between the two.

@@ -20,11 +20,7 @@ fn change_events(scene: Scene) -> Outbox {
         .set("publication.autocreate.mode", "disabled")
         .set("snapshot.mode", "no_data")
         .set("migration.strategy", "report");
-    Outbox {
-        worker: scene.worker(),
-        connector,
-        scene,
-    }
+    Outbox::with(connector, scene).with_faults()
 }
 
 /// Returns once the connector has caught up, and has stored a listing of its tables.

@@ -15,11 +15,8 @@ pub(crate) const FILE: &str = "skips.json";
 
 pub(crate) fn record(release: &Path) {
     let scene = replay::begin();
-    let mut outbox = Outbox {
-        worker: scene.worker(),
-        connector: scene.connector().set("verify.interval.ms", "100"),
-        scene,
-    };
+    let mut outbox =
+        Outbox::with(scene.connector().set("verify.interval.ms", "100"), scene).with_faults();
     wait_for_the_table(&mut outbox, release);
 
     let mut walpost = outbox.start();
