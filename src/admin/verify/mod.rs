@@ -25,8 +25,8 @@ use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, Tab
 use crate::start::{Policy, Purpose, SlotFate, SlotStart, StartupFacts, gather};
 use crate::verify::outbox::horizon::ServerReading;
 use crate::verify::outbox::{
-    Comparison, ComparisonReport, PendingRows, RowState, Verifier, VerifyRequest,
-    blocked_aggregates, log_progress, wait_for_connector,
+    Comparison, ComparisonReport, PendingRows, RowState, VerifyRequest, blocked_aggregates,
+    log_progress, verify_period, wait_for_connector,
 };
 use findings::{Conclusion, Findings};
 
@@ -137,7 +137,7 @@ pub(crate) async fn verify(
         force,
     };
     let progress = comparison.log_progress();
-    let report = Verifier::new(&mut comparison).verify(&request).await?;
+    let report = verify_period(&mut comparison, &request).await?;
     drop(progress);
     let tables = comparison.summary();
     let (repaired, conflicts) = match newer.filter(|_| !report.missing_ids.is_empty()) {

@@ -75,7 +75,7 @@ pub(crate) use letters::blocked_aggregates;
 pub(crate) use locate::Target;
 pub(crate) use locate::{EventQuery, LocateRequest, LocatedEvent, Locator, may_publish_to};
 pub(crate) use pending::PendingRows;
-pub(crate) use period::{Verifier, VerifyRequest, wait_for_connector};
+pub(crate) use period::{VerifyRequest, verify_period, wait_for_connector};
 pub(crate) use progress::{log_progress, log_reading};
 pub(crate) use report::ComparisonReport;
 pub(crate) use resend::{Refusal, plan_resend};

@@ -56,85 +56,59 @@ pub(crate) async fn wait_for_connector(
 
 /// Carries out `walpost verify`: checks the outbox rows of a period against Kafka, and chooses
 /// those that a repair publishes.
-pub(crate) struct Verifier<'a> {
-    comparison: &'a mut Comparison,
+pub(crate) async fn verify_period(
+    comparison: &mut Comparison,
+    request: &VerifyRequest<'_>,
+) -> Result<ComparisonReport, Failure> {
+    if comparison.tables.is_empty() {
+        return Err(no_table());
+    }
+    let horizon = request.horizon;
+    let mut tables = Vec::new();
+    for table in comparison.tables.clone() {
+        let since = request
+            .since_ms
+            .and_then(|ms| comparison.rows_since(&table, ms, horizon));
+        let conditions = since.unwrap_or(vec![Condition::All]);
+        let mut rules =
+            TableRules::for_verification(comparison, &table, horizon, &request.pending).await?;
+        let newest = horizon.samples.last().filter(|_| request.has_gap);
+        rules.gap.from_xid = newest.map(|sample| sample.xmin);
+        let table = Arc::new(table);
+        tables.push((Selection { table, conditions }, rules));
+    }
+    let mut rules = Rules {
+        publishes: request.repairs,
+        repairs_in_any_order: request.force,
+        // A repair expects a loss, and would otherwise compare all rows again to confirm it.
+        reads_from_start: request.repairs && request.since_ms.is_none(),
+        ..Rules::for_verification(&comparison.connector, horizon)
+    };
+    let mut report = compare(comparison, tables.clone(), &rules).await?;
+    let may_predate = report.unknown.contains_key(&AbsenceReason::BeforeConnector);
+    if let Some(since_ms) = request.since_ms.filter(|_| may_predate) {
+        if has_published_before(comparison, since_ms).await? {
+            rules.scope = RowScope::All;
+        }
+        report = compare(comparison, tables.clone(), &rules).await?;
+    }
+    if report.has_new_missing && !rules.reads_from_start {
+        // A scan from the start of the topics confirms the loss, since a time column may be later than its
+        // record's timestamp.
+        rules.reads_from_start = true;
+        report = compare(comparison, tables, &rules).await?;
+    }
+    Ok(report)
 }
 
-impl<'a> Verifier<'a> {
-    pub(crate) fn new(comparison: &'a mut Comparison) -> Self {
-        Self { comparison }
-    }
-
-    pub(crate) async fn verify(
-        &mut self,
-        request: &VerifyRequest<'_>,
-    ) -> Result<ComparisonReport, Failure> {
-        if self.comparison.tables.is_empty() {
-            return Err(no_table());
-        }
-        let horizon = request.horizon;
-        let mut tables = Vec::new();
-        for table in self.comparison.tables.clone() {
-            let since = request
-                .since_ms
-                .and_then(|ms| self.comparison.rows_since(&table, ms, horizon));
-            let conditions = since.unwrap_or(vec![Condition::All]);
-            let mut rules =
-                TableRules::for_verification(self.comparison, &table, horizon, &request.pending)
-                    .await?;
-            let newest = horizon.samples.last().filter(|_| request.has_gap);
-            rules.gap.from_xid = newest.map(|sample| sample.xmin);
-            let table = Arc::new(table);
-            tables.push((Selection { table, conditions }, rules));
-        }
-        let mut rules = Rules {
-            publishes: request.repairs,
-            repairs_in_any_order: request.force,
-            // A repair expects a loss, and would otherwise compare all rows again to confirm it.
-            reads_from_start: request.repairs && request.since_ms.is_none(),
-            ..Rules::for_verification(&self.comparison.connector, horizon)
-        };
-        let mut report = compare(self.comparison, tables.clone(), &rules).await?;
-        let may_predate = report.unknown.contains_key(&AbsenceReason::BeforeConnector);
-        if let Some(since_ms) = request.since_ms.filter(|_| may_predate) {
-            if self.has_published_before(since_ms).await? {
-                rules.scope = RowScope::All;
-            }
-            report = compare(self.comparison, tables.clone(), &rules).await?;
-        }
-        if report.has_new_missing && !rules.reads_from_start {
-            self.run_from_start(tables, rules).await
-        } else {
-            Ok(report)
-        }
-    }
-
-    /// Repeats the comparison from the start of the topics to confirm a loss, since a time column may be
-    /// later than its record's timestamp.
-    async fn run_from_start(
-        &mut self,
-        tables: Vec<(Selection, TableRules)>,
-        mut rules: Rules,
-    ) -> Result<ComparisonReport, Failure> {
-        rules.reads_from_start = true;
-        compare(self.comparison, tables, &rules).await
-    }
-
-    /// Whether one of the last rows before a time is in Kafka, so that later ones do not predate the connector.
-    async fn has_published_before(&mut self, since_ms: i64) -> Result<bool, Failure> {
-        let selections = self
-            .comparison
-            .in_every_table(&Condition::LastBefore(since_ms.saturating_mul(1_000)));
-        let with_rules = |selection: Selection| {
-            let rules = TableRules::of(&selection.table);
-            (selection, rules)
-        };
-        let report = compare(
-            self.comparison,
-            selections.into_iter().map(with_rules).collect(),
-            &Rules::default(),
-        )
-        .await?;
-        Ok(report.count(RowState::Published) > 0)
-    }
+/// Whether one of the last rows before a time is in Kafka, so that later ones do not predate the connector.
+async fn has_published_before(comparison: &mut Comparison, since_ms: i64) -> Result<bool, Failure> {
+    let selections =
+        comparison.in_every_table(&Condition::LastBefore(since_ms.saturating_mul(1_000)));
+    let tables = selections.into_iter().map(|selection| {
+        let rules = TableRules::of(&selection.table);
+        (selection, rules)
+    });
+    let report = compare(comparison, tables.collect(), &Rules::default()).await?;
+    Ok(report.count(RowState::Published) > 0)
 }
