@@ -39,7 +39,7 @@ pub(crate) struct ComparisonReport {
     /// How many of the unknown rows were delivered before the events that `offsets set` has skipped.
     pub(crate) unknown_before_skip: u64,
     /// The rows that stop a recovery without `--force`, by reason.
-    pub(super) needing_force: BTreeMap<AbsenceReason, DoubtfulRows>,
+    pub(super) needing_force: BTreeMap<AbsenceReason, UnknownRows>,
     /// For each compared table, whether any of its selected rows was found in Kafka.
     pub(super) tables_with_published: Vec<bool>,
     /// A row is missing from Kafka that background verification had not reported.
@@ -52,13 +52,6 @@ pub(crate) struct ComparisonReport {
 pub(crate) struct UnknownRows {
     pub(crate) count: u64,
     pub(crate) ids: Vec<String>,
-}
-
-/// The rows that a recovery publishes only with `--force`, for one reason.
-#[derive(Debug)]
-pub(super) struct DoubtfulRows {
-    pub(super) count: u64,
-    pub(super) example_id: String,
 }
 
 impl ComparisonReport {
@@ -90,13 +83,9 @@ impl ComparisonReport {
             rows.count += 1;
             list(&mut rows.ids);
             if decision.needs_force {
-                self.needing_force
-                    .entry(reason)
-                    .or_insert_with(|| DoubtfulRows {
-                        count: 0,
-                        example_id: id.to_owned(),
-                    })
-                    .count += 1;
+                let rows = self.needing_force.entry(reason).or_default();
+                rows.count += 1;
+                list(&mut rows.ids);
             }
         }
         if !is_missing {

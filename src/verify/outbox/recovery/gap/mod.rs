@@ -348,7 +348,7 @@ fn refuse_doubtful_rows(request: &GapRequest, report: &ComparisonReport) -> Resu
         .iter()
         .map(|(reason, doubtful)| {
             let rows = reason.describe_rows(doubtful.count);
-            let id = &doubtful.example_id;
+            let id = &doubtful.ids[0];
             format!("{rows}, such as event {id:?}")
         })
         .collect();
