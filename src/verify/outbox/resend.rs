@@ -8,6 +8,7 @@
 //! For a compacted topic, the same holds if the connector runs, two ids share a key, or the key provably has a
 //! later record.
 
+use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -55,14 +56,6 @@ pub(crate) struct ResendPlan {
     pub(crate) compacted_topic: Option<String>,
 }
 
-/// Where an event stands among the records that Kafka has of its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum KeyOrder {
-    Earlier,
-    Unknown,
-    Newest,
-}
-
 /// Selects the rows with these ids for [`Comparison::into_rows_to_publish`], which the caller may use only
 /// if none is refused.
 pub(crate) async fn plan_resend(
@@ -104,7 +97,7 @@ pub(crate) async fn plan_resend(
             Routed::Poison => Some(Refusal::Poison),
             Routed::Record(record) if evidence.is_rejected(record) => Some(Refusal::Poison),
             _ if compacted_key.is_some_and(|key| rows_of_key[&key] > 1) => Some(Refusal::SharedKey),
-            _ if compacted_key.is_some() && order == KeyOrder::Earlier => Some(Refusal::Superseded),
+            _ if compacted_key.is_some() && order.is_lt() => Some(Refusal::Superseded),
             Routed::Record(_) => None,
         };
         if let Some(refusal) = refusal {
@@ -114,7 +107,7 @@ pub(crate) async fn plan_resend(
         if pending.contains(row) && !row.is_published(&absent) {
             plan.maybe_pending.push(id.clone());
         }
-        if order != KeyOrder::Newest {
+        if order.is_le() {
             plan.overtaken.push(id.clone());
         }
         plan.events += 1;
@@ -250,17 +243,15 @@ fn has_pending_letter(row: &Row, evidence: &Evidence, tables: &[TableRules]) -> 
     })
 }
 
-fn key_order(row: &Row, evidence: &Evidence, tables: &[TableRules]) -> KeyOrder {
+/// `Greater` if the row is its key's newest event in Kafka, `Less` if it precedes one, and `Equal` if that is unknown.
+fn key_order(row: &Row, evidence: &Evidence, tables: &[TableRules]) -> Ordering {
     let own = row.in_table();
     let identity = |it: &TableRow| (it.table, it.order.xid, it.order.place.tid, it.order.time_us);
     let compare_with = |other: TableRow| {
-        let order = Precedence::of(tables, &own, &other).known();
-        if identity(&own) == identity(&other) || order.is_gt() {
-            KeyOrder::Newest
-        } else if order.is_lt() {
-            KeyOrder::Earlier
+        if identity(&own) == identity(&other) {
+            Ordering::Greater
         } else {
-            KeyOrder::Unknown
+            Precedence::of(tables, &own, &other).known()
         }
     };
     let key = row.record().and_then(|record| record.key);
@@ -268,9 +259,9 @@ fn key_order(row: &Row, evidence: &Evidence, tables: &[TableRules]) -> KeyOrder 
     lasts
         .into_iter()
         .flatten()
-        .map(|last| last.row.map_or(KeyOrder::Unknown, compare_with))
+        .map(|last| last.row.map_or(Ordering::Equal, compare_with))
         .min()
-        .unwrap_or(KeyOrder::Newest)
+        .unwrap_or(Ordering::Greater)
 }
 
 #[cfg(test)]
