@@ -74,11 +74,7 @@ impl SlotEvents {
     }
 
     fn contains(&self, row: &Row) -> bool {
-        let fingerprints = row
-            .record()
-            .into_iter()
-            .flat_map(|record| record.fingerprints());
-        fingerprints
+        row.fingerprints()
             .map(|fingerprint| fingerprint.to_stored())
             .chain([row.letter_key])
             .any(|hash| self.hashes.binary_search(&hash).is_ok())

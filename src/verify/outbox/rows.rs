@@ -193,6 +193,13 @@ impl Row {
         }
     }
 
+    /// Those of its record, if it has one.
+    pub(super) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
+        self.record()
+            .into_iter()
+            .flat_map(RoutedRecord::fingerprints)
+    }
+
     pub(super) fn is_published(&self, absent: &Fingerprints) -> bool {
         self.record()
             .is_some_and(|record| !record.proofs().all(|proof| absent.contains(proof)))

@@ -198,7 +198,7 @@ impl<'a> Locator<'a> {
         let mut of_rows = Vec::new();
         let types = self.event_types(&rows).await;
         for ((row, id), state) in rows.iter().zip(states) {
-            let fingerprints = Vec::from_iter(fingerprints_of(row));
+            let fingerprints = Vec::from_iter(row.fingerprints());
             let found = fingerprints.iter().filter_map(|it| records.get(it));
             let found = found.flatten().map(|one| one.record.clone()).collect();
             of_rows.push(LocatedEvent {
@@ -223,7 +223,7 @@ impl<'a> Locator<'a> {
         if needs_no_search {
             return Ok(of_rows);
         }
-        for fingerprint in rows.iter().flat_map(|(row, _)| fingerprints_of(row)) {
+        for fingerprint in rows.iter().flat_map(|(row, _)| row.fingerprints()) {
             records.remove(&fingerprint);
         }
         let mut events = events_of_records(records, &of_rows);
@@ -471,7 +471,7 @@ impl<'a> Locator<'a> {
     fn record_search(&self, query: &EventQuery, rows: &[(Row, String)]) -> RecordSearch {
         let expected = rows
             .iter()
-            .flat_map(|(row, _)| fingerprints_of(row))
+            .flat_map(|(row, _)| row.fingerprints())
             .collect();
         RecordSearch::new(&self.comparison.connector, query, expected)
     }
@@ -568,12 +568,6 @@ fn written_us(row: &Row) -> Option<i64> {
         return row.order.time_us;
     }
     row.order.time_us.or(row.order.commit_us)
-}
-
-fn fingerprints_of(row: &Row) -> impl Iterator<Item = Fingerprint> {
-    row.record()
-        .into_iter()
-        .flat_map(|record| record.fingerprints())
 }
 
 /// The events of records that match no row, in the order of their first records.

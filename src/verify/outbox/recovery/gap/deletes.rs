@@ -26,7 +26,6 @@ use crate::start::{GapRequest, WalHistory};
 use crate::verify::outbox::decision::{TableRules, UNEXPLAINED_DELETES};
 use crate::verify::outbox::fingerprints::Fingerprint;
 use crate::verify::outbox::horizon::read_deletes;
-use crate::verify::outbox::rows::Routed;
 use crate::verify::outbox::{Comparison, STATISTICS_DELAY};
 
 /// Before this major version of Postgres, an idle session can keep its deletes out of the
@@ -256,10 +255,8 @@ pub(super) async fn count_records_without_row(
         let ids = Condition::IdIn(unmatched.values().cloned().collect());
         let selections = comparison.in_every_table(&ids);
         let reading = comparison.router.read(&selections, |row, _| {
-            if let Routed::Record(record) = &row.routed {
-                record
-                    .fingerprints()
-                    .for_each(|fingerprint| _ = unmatched.remove(&fingerprint));
+            for fingerprint in row.fingerprints() {
+                unmatched.remove(&fingerprint);
             }
         });
         reading.await?;
