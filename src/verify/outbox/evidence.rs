@@ -8,7 +8,8 @@ use super::bounded::{HashFilter, HashRange, RangeMap};
 use super::decision::{Evidence, Gap, LastRecord, Rules, TableRules};
 use super::fingerprints::Fingerprints;
 use super::letters::LetteredEvent;
-use super::rows::Row;
+use super::rows::{Row, RowRouter};
+use super::topics::LastOfKey;
 use super::{Comparison, PendingRows, last_routing_change, letters};
 use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
@@ -245,9 +246,9 @@ impl KeySearch {
         let Some(range) = self.next else {
             return Ok(None);
         };
-        evidence.last_records.clear();
+        evidence.last_records = HashMap::new();
         let keys = Arc::clone(&self.keys);
-        let reading = comparison.topics.last_records_in(
+        let reading = comparison.topics.last_records(
             self.topics.clone(),
             self.from_ms,
             move |key| keys.may_contain(key),
@@ -255,33 +256,46 @@ impl KeySearch {
         );
         let found = reading.await?;
         self.next = found.range.next();
-
-        let records = found.entries.values().flatten();
-        let events = records.filter_map(|found| found.event.as_ref());
-        let ids: Vec<String> = events.map(|(id, _)| id.clone()).collect();
-        let mut rows = HashMap::new();
-        for ids in ids.chunks(IDS_AT_ONCE) {
-            let with_ids = |selection: &Selection| Selection {
-                conditions: vec![Condition::IdIn(ids.to_vec())],
-                ..selection.clone()
-            };
-            let selections: Vec<_> = comparison.selections.iter().map(with_ids).collect();
-            let reading = comparison.router.read(&selections, |row, _| {
-                if let Some(record) = row.record() {
-                    rows.extend(record.fingerprints().map(|it| (it, row.in_table())));
-                }
-            });
-            reading.await?;
-        }
-        for (key, records) in found.entries {
-            let records = records.into_iter().map(|of_key| LastRecord {
-                row: of_key
-                    .event
-                    .and_then(|(_, fingerprint)| rows.get(&fingerprint).copied()),
-                ..of_key.last
-            });
-            evidence.last_records.insert(key, records.collect());
-        }
+        evidence.last_records = with_rows(
+            &mut comparison.router,
+            &comparison.selections,
+            found.entries,
+        )
+        .await?;
         Ok(Some(found.range))
     }
+}
+
+/// Gives each key's last records their rows, which are looked up by id in the whole tables of `selections`.
+pub(super) async fn with_rows(
+    router: &mut RowRouter,
+    selections: &[Selection],
+    found: HashMap<u64, Vec<LastOfKey>>,
+) -> Result<HashMap<u64, Vec<LastRecord>>, Failure> {
+    let records = found.values().flatten();
+    let events = records.filter_map(|found| found.event.as_ref());
+    let ids: Vec<String> = events.map(|(id, _)| id.clone()).collect();
+    let mut rows = HashMap::new();
+    for ids in ids.chunks(IDS_AT_ONCE) {
+        let with_ids = |selection: &Selection| Selection {
+            conditions: vec![Condition::IdIn(ids.to_vec())],
+            ..selection.clone()
+        };
+        let selections: Vec<_> = selections.iter().map(with_ids).collect();
+        let reading = router.read(&selections, |row, _| {
+            rows.extend(row.fingerprints().map(|print| (print, row.in_table())));
+        });
+        reading.await?;
+    }
+    let mut by_key = HashMap::new();
+    for (key, records) in found {
+        let records = records
+            .into_iter()
+            .map(|LastOfKey { last, event }| LastRecord {
+                row: event.and_then(|(_, fingerprint)| rows.get(&fingerprint).copied()),
+                ..last
+            });
+        by_key.insert(key, records.collect());
+    }
+    Ok(by_key)
 }

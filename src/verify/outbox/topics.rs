@@ -11,7 +11,7 @@ use rdkafka::message::{BorrowedMessage, Headers as _};
 use tokio_util::sync::CancellationToken;
 
 use super::WaitTimer;
-use super::bounded::{HashRange, RangeMap};
+use super::bounded::RangeMap;
 use super::decision::{LastRecord, Partition, Topic};
 use super::fingerprints::{Fingerprint, Fingerprints};
 use super::rows::topic_and_key;
@@ -66,8 +66,6 @@ pub(super) struct Topics {
 
 /// The last record of a key in one partition.
 pub(super) struct LastOfKey {
-    /// The hash of the record's topic and key.
-    pub(super) key: u64,
     pub(super) last: LastRecord,
     /// The record's event id and fingerprint; `None` if the record has no event id.
     pub(super) event: Option<(String, Fingerprint)>,
@@ -323,21 +321,9 @@ impl Topics {
         Ok(false)
     }
 
-    /// The last records of `keys` in `topics`, of any producer, from the server's time `from_ms` on.
-    pub(super) async fn last_records(
-        &mut self,
-        topics: Vec<String>,
-        from_ms: Option<i64>,
-        keys: HashSet<u64>,
-    ) -> Result<Vec<LastOfKey>, Failure> {
-        let all = RangeMap::new(HashRange::ALL, usize::MAX);
-        let found = self.last_records_in(topics, from_ms, move |key| keys.contains(&key), all);
-        Ok(found.await?.entries.into_values().flatten().collect())
-    }
-
     /// Adds to `found` the last record in each partition of every wanted key within the map's range of
     /// hashes.
-    pub(super) async fn last_records_in(
+    pub(super) async fn last_records(
         &mut self,
         topics: Vec<String>,
         from_ms: Option<i64>,
@@ -384,7 +370,7 @@ impl Topics {
                 });
                 of_key.retain(|earlier| earlier.last.partition != last.partition);
                 of_key.reserve_exact(1);
-                of_key.push(LastOfKey { key, last, event });
+                of_key.push(LastOfKey { last, event });
             })?;
             Ok((found, scanned, topics))
         });

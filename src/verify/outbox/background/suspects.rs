@@ -16,14 +16,12 @@ use super::tally::Tally;
 use crate::common::error::{Class, Failure};
 use crate::common::xid::FullXid;
 use crate::source::{Condition, Selection};
+use crate::verify::outbox::bounded::{HashRange, RangeMap};
 use crate::verify::outbox::decision::{Evidence, Rules, TableRules, Topic};
+use crate::verify::outbox::evidence::with_rows;
 use crate::verify::outbox::fingerprints::{Fingerprint, Fingerprints};
 use crate::verify::outbox::rows::{RoutedRecord, Row, topic_and_key};
-use crate::verify::outbox::topics::LastOfKey;
 use crate::verify::outbox::{AbsenceReason, RowState, SCAN_MARGIN_MS, letters};
-
-/// The most event ids that one SQL statement looks up.
-const IDS_AT_ONCE: usize = 50_000;
 
 /// The most record keys for which verification remembers a tombstone (9 MB). At this limit, it
 /// assumes that any key may have a tombstone.
@@ -332,26 +330,20 @@ async fn find_same_keys(
     if keys.is_empty() || topics.is_empty() {
         return Ok(by_key);
     }
-    let found = search.topics.last_records(topics, None, keys).await?;
-    let events = found.iter().filter_map(|found| found.event.as_ref());
-    let ids: Vec<String> = events.map(|(id, _)| id.clone()).collect();
-    let mut xids: HashMap<Fingerprint, FullXid> = HashMap::new();
-    for ids in ids.chunks(IDS_AT_ONCE) {
-        let selections = in_every_part(search.snapshot, |_| Condition::IdIn(ids.to_vec()));
-        let reading = search.snapshot.router.read(&selections, |row, _| {
-            if let Some(record) = row.record() {
-                xids.extend(record.fingerprints().map(|it| (it, row.order.xid)));
-            }
-        });
-        reading.await?;
-    }
+    let all = RangeMap::new(HashRange::ALL, usize::MAX);
+    let reading = search
+        .topics
+        .last_records(topics, None, move |key| keys.contains(&key), all);
+    let found = reading.await?.entries;
+    let selections = in_every_part(search.snapshot, |_| Condition::All);
     let has_dates = search.topics.dates_records();
-    for LastOfKey { key, last, event } in found {
-        by_key.entry(key).or_default().push(KeyRecord {
+    for (key, records) in with_rows(&mut search.snapshot.router, &selections, found).await? {
+        let records = records.into_iter().map(|last| KeyRecord {
             timestamp_ms: last.timestamp_ms.filter(|_| has_dates),
-            row_xid: event.and_then(|(_, fingerprint)| xids.get(&fingerprint).copied()),
+            row_xid: last.row.map(|row| row.order.xid),
             follows_hole: last.after_hole_ms.is_some(),
         });
+        by_key.insert(key, records.collect());
     }
     Ok(by_key)
 }
