@@ -212,7 +212,7 @@ impl Comparison {
     pub(crate) async fn check_topics(&mut self) -> Result<usize, Failure> {
         self.find_all_topics().await?;
         let names = self.router.topic_names();
-        self.topics.check_access(names.to_vec()).await?;
+        self.topics.partitions(names.to_vec()).await?;
         Ok(names.len())
     }
 

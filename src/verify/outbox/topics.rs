@@ -103,20 +103,19 @@ impl Topics {
         })
     }
 
-    pub(super) async fn check_access(&self, topics: Vec<String>) -> Result<(), Failure> {
+    /// The partitions of `topics`. It reads no record, but fails without the right to.
+    pub(super) async fn partitions(
+        &self,
+        topics: Vec<String>,
+    ) -> Result<Vec<ScannedPartition>, Failure> {
         let nothing = ScanStart::Time(i64::MAX);
-        let scan =
-            self.blocking(move |reader, cancel| reader.scan(&topics, &nothing, cancel, |_| {}));
-        scan.await.map(drop)
+        self.blocking(move |reader, cancel| reader.scan(&topics, &nothing, cancel, |_| {}))
+            .await
     }
 
     /// Prepares [`Topics::describe`] as a scan does, without reading a record.
     pub(super) async fn find_partitions(&mut self, topics: &[String]) -> Result<(), Failure> {
-        let asked = topics.to_vec();
-        let nothing = ScanStart::Time(i64::MAX);
-        let scan =
-            self.blocking(move |reader, cancel| reader.scan(&asked, &nothing, cancel, |_| {}));
-        let scanned = scan.await?;
+        let scanned = self.partitions(topics.to_vec()).await?;
         self.note_existing(topics, &scanned)?;
         self.scanned = scanned;
         Ok(())

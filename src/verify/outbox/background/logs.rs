@@ -307,10 +307,7 @@ impl Follower {
         topics: &Topics,
         names: Vec<String>,
     ) -> Result<(), Failure> {
-        let nothing = ScanStart::Time(i64::MAX);
-        let listing =
-            topics.blocking(move |reader, cancel| reader.scan(&names, &nothing, cancel, |_| {}));
-        for one in listing.await? {
+        for one in topics.partitions(names).await? {
             let log = self.logs.get_mut(&one.topic);
             if let Some(start) = log.and_then(|log| log.starts.get_mut(one.partition as usize)) {
                 *start = one.log_start;

@@ -326,20 +326,15 @@ impl<'a> Locator<'a> {
             !topics.contains(topic)
                 && (is_read || may_publish_to(&self.comparison.connector, topic))
         });
-        let denial = match self.comparison.topics.check_access(others.clone()).await {
-            Ok(()) => return Ok([topics, others].concat()),
+        let denial = match self.comparison.topics.partitions(others.clone()).await {
+            Ok(_) => return Ok([topics, others].concat()),
             Err(failure) if failure.class() == Class::Config => failure,
             Err(failure) => return Err(failure),
         };
         // A broad template also matches the topics of other applications.
         for topic in others {
-            match self
-                .comparison
-                .topics
-                .check_access(vec![topic.clone()])
-                .await
-            {
-                Ok(()) => topics.push(topic),
+            match self.comparison.topics.partitions(vec![topic.clone()]).await {
+                Ok(_) => topics.push(topic),
                 Err(failure) if failure.class() == Class::Config => {
                     warn!(
                         LogCode::CheckNotRun,
