@@ -10,7 +10,7 @@ use super::fingerprints::Fingerprints;
 use super::letters::LetteredEvent;
 use super::rows::{Row, RowRouter};
 use super::topics::LastOfKey;
-use super::{Comparison, PendingRows, last_routing_change, letters};
+use super::{Comparison, last_routing_change, letters};
 use crate::common::error::Failure;
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::kafka::BrokerSettings;
@@ -38,7 +38,6 @@ impl TableRules {
         comparison: &mut Comparison,
         table: &ComparedTable,
         horizon: &Horizon,
-        pending: &PendingRows,
     ) -> Result<Self, Failure> {
         let mut gap = Gap {
             witness: horizon.witnesses_of(&table.label).last().cloned(),
@@ -80,7 +79,6 @@ impl TableRules {
             rules.activity.has_updates = has_later;
             rules.note_updated_witness();
         }
-        rules.pending = pending.clone();
         Ok(rules)
     }
 

@@ -70,8 +70,8 @@ pub(crate) async fn verify_period(
             .since_ms
             .and_then(|ms| comparison.rows_since(&table, ms, horizon));
         let conditions = since.unwrap_or(vec![Condition::All]);
-        let mut rules =
-            TableRules::for_verification(comparison, &table, horizon, &request.pending).await?;
+        let mut rules = TableRules::for_verification(comparison, &table, horizon).await?;
+        rules.pending = request.pending.clone();
         let newest = horizon.samples.last().filter(|_| request.has_gap);
         rules.gap.from_xid = newest.map(|sample| sample.xmin);
         let table = Arc::new(table);

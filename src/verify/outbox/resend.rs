@@ -71,8 +71,7 @@ pub(crate) async fn plan_resend(
     }
     let mut tables = Vec::new();
     for table in comparison.tables.clone() {
-        let mut rules =
-            TableRules::for_verification(comparison, &table, horizon, &PendingRows::None).await?;
+        let mut rules = TableRules::for_verification(comparison, &table, horizon).await?;
         rules.scans_once = true;
         tables.push(rules);
     }

@@ -369,15 +369,10 @@ impl<'a> Locator<'a> {
         };
         let mut tables = Vec::new();
         for table in self.comparison.tables.clone() {
-            tables.push(
-                TableRules::for_verification(
-                    self.comparison,
-                    &table,
-                    request.horizon,
-                    &request.pending,
-                )
-                .await?,
-            );
+            let mut table =
+                TableRules::for_verification(self.comparison, &table, request.horizon).await?;
+            table.pending = request.pending.clone();
+            tables.push(table);
         }
         let earliest = rows
             .iter()
