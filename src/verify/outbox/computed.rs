@@ -34,11 +34,12 @@ impl Comparison {
         let mut rows = HashSet::new();
         let reader = &mut self.router.reader;
         reader.select(std::slice::from_ref(selection));
-        let reading = read(
+        let reading = read_bound(
             reader,
             &self.router.session,
             &self.connector,
-            |found, _, row| {
+            |builder, change, row| {
+                let found = builder.key_and_route(change);
                 if found.key.is_some_and(|key| is_wanted(&key)) {
                     rows.insert(row.id);
                 }
@@ -63,14 +64,14 @@ impl Comparison {
         }
         reader.select(&selections);
         let mut numbers: HashMap<u64, usize> = HashMap::new();
-        let reading = read(
+        let reading = read_bound(
             reader,
             &self.router.session,
             &self.connector,
-            |found, _, row| {
+            |builder, change, row| {
                 if self.to_publish.contains(&row.id) {
                     let next = numbers.len();
-                    let hash = FixedState::default().hash_one(found);
+                    let hash = FixedState::default().hash_one(builder.key_and_route(change));
                     rows.insert(row.id, *numbers.entry(hash).or_insert(next));
                 }
             },
@@ -91,7 +92,8 @@ pub(crate) async fn sample_routing_values(
     }
     let mut reader = select_latest(session, connector, table, 10_000).await?;
     let mut values: BTreeSet<String> = BTreeSet::new();
-    let reading = read(&mut reader, session, connector, |found, _, _| {
+    let reading = read_bound(&mut reader, session, connector, |builder, change, _| {
+        let found = builder.key_and_route(change);
         values.extend(found.route.and_then(|route| String::from_utf8(route).ok()));
     });
     reading.await?;
@@ -110,7 +112,8 @@ pub(crate) async fn sample_versions(
     let mut reader = select_latest(session, connector, table, 1_000).await?;
     let mut counts: HashMap<(KeyAndRoute, Vec<u8>), u64> = HashMap::new();
     let mut total = 0;
-    let reading = read(&mut reader, session, connector, |found, change, row| {
+    let reading = read_bound(&mut reader, session, connector, |builder, change, row| {
+        let found = builder.key_and_route(change);
         total += 1;
         // A configured version column need not be an integer.
         let mut columns = change.relation.columns.iter();
@@ -141,19 +144,6 @@ async fn select_latest(
     reader.yield_to_locks(session).await?;
     reader.select_latest(&Arc::new(table.clone()), "true", limit);
     Ok(reader)
-}
-
-/// Passes the key and routing value of each row that `reader` has selected to `visit`.
-async fn read(
-    reader: &mut OutboxReader,
-    session: &Session,
-    connector: &SourceConnector,
-    mut visit: impl FnMut(KeyAndRoute, &Change<'_>, &RowDetails<'_>),
-) -> Result<(), Failure> {
-    let reading = read_bound(reader, session, connector, |builder, change, details| {
-        visit(builder.key_and_route(change), change, details);
-    });
-    reading.await
 }
 
 /// Passes each row that `reader` has selected to `visit`, with a record builder that is bound to its table.

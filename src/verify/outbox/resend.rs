@@ -19,7 +19,7 @@ use super::computed::read_bound;
 use super::decision::{Evidence, Precedence, Rules, TableRules};
 use super::evidence::gather_evidence;
 use super::fingerprints::Fingerprints;
-use super::rows::{Routed, Row, TableRow};
+use super::rows::{Routed, Row, RowForm, TableRow};
 use super::{Comparison, RowState, SCAN_MARGIN_MS, blocked_aggregates, no_table};
 use crate::common::error::Failure;
 use crate::offset::Horizon;
@@ -130,7 +130,7 @@ async fn read_rows(
     let mut counts: HashMap<String, usize> = HashMap::new();
     let reading = comparison
         .router
-        .read_with_id_column(&selections, |row, id, column| {
+        .route(&selections, RowForm::Whole, |row, id, column| {
             let stored = String::from_utf8_lossy(column.unwrap_or(id.as_bytes()));
             *counts.entry(canonical(&stored)).or_default() += 1;
             rows.push((row.clone(), id.to_owned()));

@@ -297,20 +297,12 @@ impl RowRouter {
         selections: &[Selection],
         mut visit: impl FnMut(&Row, &str),
     ) -> Result<(), Failure> {
-        self.read_with_id_column(selections, |row, id, _| visit(row, id))
+        self.route(selections, RowForm::Whole, |row, id, _| visit(row, id))
             .await
     }
 
     /// Passes each selected row to `visit`, with its event id and the value of its id column.
-    pub(super) async fn read_with_id_column(
-        &mut self,
-        selections: &[Selection],
-        visit: impl FnMut(&Row, &str, Option<&[u8]>),
-    ) -> Result<(), Failure> {
-        self.route(selections, RowForm::Whole, visit).await
-    }
-
-    async fn route(
+    pub(super) async fn route(
         &mut self,
         selections: &[Selection],
         form: RowForm,

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use super::Comparison;
 use super::absent::find_absent;
 use super::decision::{Rules, TableRules};
+use super::rows::RowForm;
 use crate::common::error::Failure;
 use crate::common::xid::FullXid;
 use crate::config::SourceConnector;
@@ -63,8 +64,9 @@ impl PublishedRows {
             return Ok(());
         }
         // A header has the id as the converter writes it, which Postgres may not accept.
-        let reading = self.comparison.router.read_with_id_column(
+        let reading = self.comparison.router.route(
             &self.comparison.selections,
+            RowForm::Whole,
             |row, _, id| {
                 if let Some(id) = id.filter(|_| row.is_published(&absent)) {
                     visit(&String::from_utf8_lossy(id));

@@ -393,9 +393,12 @@ impl<'a> Locator<'a> {
         }
         let in_doubt = |state: &RowState| matches!(state, RowState::Missing | RowState::Unknown);
         let records = loop {
-            let records = self
-                .search(request.query, rows, topics.clone(), from_ms)
-                .await?;
+            let search = self.record_search(request.query, rows);
+            let search =
+                self.comparison
+                    .topics
+                    .read(topics.clone(), from_ms, search, RecordSearch::visit);
+            let records = by_fingerprint(search.await?)?;
             let absent = absent_proofs(rows, &records);
             let states = self.states(rows, &absent, &tables, &rules).await?;
             if !states.iter().any(in_doubt) {
@@ -410,21 +413,6 @@ impl<'a> Locator<'a> {
         self.comparison.select(all_rows);
         let (_, absent) = find_absent(self.comparison, &tables, &rules).await?;
         Ok((self.states(rows, &absent, &tables, &rules).await?, records))
-    }
-
-    async fn search(
-        &mut self,
-        query: &EventQuery,
-        rows: &[(Row, String)],
-        topics: Vec<String>,
-        from_ms: Option<i64>,
-    ) -> Result<Records, Failure> {
-        let search = self.record_search(query, rows);
-        let search = self
-            .comparison
-            .topics
-            .read(topics, from_ms, search, RecordSearch::visit);
-        by_fingerprint(search.await?)
     }
 
     /// The records in the partitions to which `rows` are routed today. `None` unless every row has one there.
