@@ -289,11 +289,7 @@ impl Comparison {
         horizon: &Horizon,
     ) -> Option<Vec<Condition>> {
         if table.columns.time.is_some() {
-            let zone_ms = if table.columns.time_is_local {
-                MAX_ZONE_OFFSET_MS
-            } else {
-                0
-            };
+            let zone_ms = MAX_ZONE_OFFSET_MS * i64::from(table.columns.time_is_local);
             let since_us = since_ms.saturating_sub(zone_ms).saturating_mul(1_000);
             return Some(vec![Condition::TimeFrom(since_us), Condition::NoTime]);
         }

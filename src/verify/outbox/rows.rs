@@ -210,7 +210,6 @@ pub(super) struct RowRouter {
     pub(super) reader: OutboxReader,
     pub(super) session: Session,
     connector: Arc<SourceConnector>,
-    publishes_inserts: bool,
     needs_letter_keys: bool,
     records: RecordRouter,
     /// Counts the rows that are read.
@@ -247,7 +246,6 @@ impl RowRouter {
             reader,
             session: session.clone(),
             connector: Arc::clone(connector),
-            publishes_inserts: connector.routing.insert_events,
             progress: Arc::default(),
             needs_letter_keys: connector.errors.dead_letters.is_some(),
             records: RecordRouter::new(connector, id_header),
@@ -338,7 +336,7 @@ impl RowRouter {
                 }
             };
             self.progress.fetch_add(1, Relaxed);
-            let item = as_streamed(change, self.publishes_inserts);
+            let item = as_streamed(change, self.connector.routing.insert_events);
             let has_letter_key = self.needs_letter_keys && form == RowForm::Whole;
             let letter = if has_letter_key {
                 self.records.letter_key(&item, change.relation)

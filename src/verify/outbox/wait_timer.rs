@@ -15,9 +15,9 @@ pub(crate) struct WaitTimer {
 
 impl WaitTimer {
     pub(crate) async fn time<T>(&self, wait: impl Future<Output = T>) -> T {
-        self.set(Some(Instant::now()));
+        *self.began.lock() = Some(Instant::now());
         let outcome = wait.await;
-        self.set(None);
+        *self.began.lock() = None;
         outcome
     }
 
@@ -25,9 +25,5 @@ impl WaitTimer {
     pub(crate) fn elapsed(&self) -> Duration {
         let began = self.began.lock();
         began.map_or(Duration::ZERO, |at| at.elapsed())
-    }
-
-    fn set(&self, began: Option<Instant>) {
-        *self.began.lock() = began;
     }
 }

@@ -99,12 +99,9 @@ impl LateTables {
         Ok(late.iter().map(|table| table.oid).collect())
     }
 
-    /// The newest sample of the oldest open transaction, if the publication has changed since.
-    /// `members` is the checksum of the publication's current tables and schemas.
-    fn sample_before_change(&self, members: u64) -> Option<XminSample> {
-        self.horizon
-            .newest_sample()
-            .filter(|_| self.horizon.members() != members)
+    /// Whether the publication has changed since a sample. `members` is the checksum of its current tables and schemas.
+    fn has_changed_since_sample(&self, members: u64) -> bool {
+        self.horizon.newest_sample().is_some() && self.horizon.members() != members
     }
 
     fn is_recovery_due(&self) -> bool {
@@ -261,12 +258,12 @@ impl HorizonSampler {
                 ServerReading::take(session, &late.connector.publication.name, late.version);
             let reading = reading.await?;
             let _permit;
-            let session = match late.sample_before_change(reading.members) {
-                Some(_) if self.credentials.is_some() => {
-                    _permit = SessionPermits::of(&late.connector.database).query().await;
-                    &self.own_session_or(session).await?
-                }
-                _ => session,
+            let has_changed = late.has_changed_since_sample(reading.members);
+            let session = if has_changed && self.credentials.is_some() {
+                _permit = SessionPermits::of(&late.connector.database).query().await;
+                &self.own_session_or(session).await?
+            } else {
+                session
             };
             late.find_if_changed(session, reading.members).await?;
             Ok::<_, Failure>(reading)

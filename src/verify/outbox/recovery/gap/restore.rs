@@ -72,12 +72,8 @@ async fn has_new_row_below(
         .saturating_mul(1_000)
         .max(witness_us.unwrap_or(0).saturating_add(1));
     let period = Condition::TimeRange(from_us, reader.time_ms.saturating_mul(1_000));
-    reader
-        .has_row(
-            table,
-            &Condition::Both(Box::new([period, Condition::XidBelow(xmin)])),
-        )
-        .await
+    let rows = period.and(Condition::XidBelow(xmin));
+    reader.has_row(table, &rows).await
 }
 
 /// Whether the row of the table's last delivered event is gone while that of an earlier event exists. No
