@@ -162,7 +162,17 @@ impl<'w> Comparison<'w> {
         }
         let session = self.session().await?;
         let connector = &self.connector;
-        unmatched_rules::reject(&session, &connector.tables, &connector.routing.columns).await?;
+        let columns = &connector.routing.columns;
+        let unmatched =
+            unmatched_rules::unmatched_rules(&session, &connector.tables, columns).await?;
+        if !unmatched.is_empty() {
+            return Err(Failure::config(format!(
+                "a repair could publish hidden values, because the slot had no offset and these exclusions or \
+                 masks match nothing: {}; change them to the current names or remove them, restart the connector, \
+                 and try again",
+                unmatched.join(", ")
+            )));
+        }
         // The running connector publishes the repair, under the rules that it has started with.
         if self.has_same_rules {
             return Ok(());

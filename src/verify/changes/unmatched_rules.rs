@@ -23,24 +23,6 @@ pub(crate) async fn unmatched_rules<'r>(
     Ok(find(tables, rules, &columns))
 }
 
-/// Fails if a rule that hides values matches nothing in the database.
-pub(super) async fn reject(
-    session: &Session,
-    tables: &TableFilter,
-    rules: &ColumnRules,
-) -> Result<(), Failure> {
-    let unmatched = unmatched_rules(session, tables, rules).await?;
-    if unmatched.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::config(format!(
-        "a repair could publish hidden values, because the slot had no offset and these exclusions or \
-         masks match nothing: {}; change them to the current names or remove them, restart the connector, \
-         and try again",
-        unmatched.join(", ")
-    )))
-}
-
 /// Each of `columns` has the names of its schema, its table and itself.
 fn find<'r>(
     tables: &'r TableFilter,
