@@ -59,7 +59,6 @@ use parking_lot::Mutex;
 use report::TableRefusal;
 pub(crate) use report::{KeyStatus, RefusalCause, Report, TableKey, TableReport};
 use round::{Round, blocking};
-use sizes::SizeLimits;
 pub(crate) use subjects::{SnapshotEffect, Subject};
 use tables::{Inspection, Prepared};
 pub(crate) use tally::MAX_SUSPECTS;
@@ -346,7 +345,7 @@ impl<'w> Comparison<'w> {
         let writers = Vec::from_iter(tables.iter().flat_map(|it| it.writers()));
         waits::wait_for_writers(&session, &writers).await?;
         drop(session);
-        let limits = SizeLimits::read(self, &ends).await?;
+        let limits = sizes::read_limits(self, &ends).await?;
         #[cfg(debug_assertions)]
         crate::common::pause::at("verify_has_planned").await;
 

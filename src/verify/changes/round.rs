@@ -12,7 +12,6 @@ use super::repair::{Orphan, POISON, Planner};
 use super::report::{KeyStatus, TableReport};
 use super::rows::{EncodedRow, RowReading, read_rows};
 use super::scratch::ScratchWriter;
-use super::sizes::SizeLimits;
 use super::tables::ComparedTable;
 use super::tally::{Evidence, Extent, TableTally, Tally};
 use super::topics::{RecordPosition, Topics};
@@ -23,6 +22,7 @@ use crate::common::lsn::Lsn;
 use crate::config::syntax::key_list::KeyTerms;
 use crate::kafka::{Offsets, ScannedPartition};
 use crate::postgres::Session;
+use crate::producer::RecordLimits;
 use crate::records::{record_shape, route_table};
 use crate::source::ReplicationSlot;
 use crate::source::incremental::ChunkConnection;
@@ -47,7 +47,7 @@ pub(super) struct Round<'a, 'c> {
     /// An entry's table number is an index into these.
     tables: Vec<ComparedTable<'c>>,
     topics: Arc<Topics>,
-    limits: SizeLimits,
+    limits: RecordLimits,
     rows_read: Arc<AtomicU64>,
 }
 
@@ -57,7 +57,7 @@ impl<'a, 'c> Round<'a, 'c> {
         comparison: &'a Comparison<'a>,
         tables: Vec<ComparedTable<'c>>,
         ends: Offsets,
-        limits: SizeLimits,
+        limits: RecordLimits,
     ) -> Self {
         let numbered = (0..).zip(&tables);
         let formats =

@@ -9,18 +9,18 @@ use super::encoder::{Encoder, Image, value_text};
 use super::format::Format;
 use super::report::TableKey;
 use super::scratch::{Entry, Kind};
-use super::sizes::SizeLimits;
 use super::tables::ComparedTable;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::postgres::row::Tuple;
+use crate::producer::RecordLimits;
 use crate::source::incremental::{ChunkConnection, Plan, Step, TableCursor};
 
 /// How [`read_rows`] reads.
 #[derive(Clone, Copy)]
 pub(super) struct RowReading<'a> {
-    pub(super) limits: &'a SizeLimits,
+    pub(super) limits: &'a RecordLimits,
     pub(super) hashes: &'a Hashes,
     pub(super) rows_read: &'a AtomicU64,
     /// Only the rows with one of these [hashes](Hashes::row) are converted and passed on.
@@ -130,7 +130,8 @@ async fn read_part(
             records.clear();
             let mut exceeded_limit = None;
             if let Ok(record) = encoder.convert(Image::Read(tuple)).await? {
-                exceeded_limit = reading.limits.exceeded_by(&record);
+                // The limits apply to the record before it is decoded.
+                exceeded_limit = reading.limits.rejection(&record, None);
                 records.push(encoder.decode(record)?);
             }
             if !records.is_empty() {

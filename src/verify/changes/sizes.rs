@@ -10,34 +10,28 @@ use crate::common::record::Record;
 use crate::kafka::Offsets;
 use crate::producer::{BatchSize, RecordLimits, producer_options};
 
-pub(super) struct SizeLimits(RecordLimits);
-
-impl SizeLimits {
-    /// `ends` are the end offsets of the topics that exist.
-    pub(super) async fn read(comparison: &Comparison<'_>, ends: &Offsets) -> Result<Self, Failure> {
-        let options = producer_options(
-            comparison.worker,
-            &comparison.connector,
-            BatchSize::default(),
-        );
-        let mut limits = RecordLimits::new(&options)?;
-        let topics = BTreeSet::from_iter(ends.keys().map(|(topic, _)| topic.as_str()));
-        for topic in topics {
-            let empty = Record {
-                topic: topic.into(),
-                partition: None,
-                key: None,
-                value: None,
-                headers: smallvec::SmallVec::new(),
-                timestamp_ms: None,
-            };
-            limits.look_up(&empty, &comparison.reader.inspector).await;
-        }
-        Ok(Self(limits))
+/// `ends` are the end offsets of the topics that exist.
+pub(super) async fn read_limits(
+    comparison: &Comparison<'_>,
+    ends: &Offsets,
+) -> Result<RecordLimits, Failure> {
+    let options = producer_options(
+        comparison.worker,
+        &comparison.connector,
+        BatchSize::default(),
+    );
+    let mut limits = RecordLimits::new(&options)?;
+    let topics = BTreeSet::from_iter(ends.keys().map(|(topic, _)| topic.as_str()));
+    for topic in topics {
+        let empty = Record {
+            topic: topic.into(),
+            partition: None,
+            key: None,
+            value: None,
+            headers: smallvec::SmallVec::new(),
+            timestamp_ms: None,
+        };
+        limits.look_up(&empty, &comparison.reader.inspector).await;
     }
-
-    /// Names the limit that the record certainly exceeds. The record must not be decoded yet.
-    pub(super) fn exceeded_by(&self, record: &Record<'_>) -> Option<String> {
-        self.0.rejection(record, None)
-    }
+    Ok(limits)
 }
