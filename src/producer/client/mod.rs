@@ -357,12 +357,14 @@ impl Client {
             (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge, Some(_))
                 if self.batch_bytes > rejection.bytes.max(1) =>
             {
-                Some(
-                    self.reduce_batch_size(
-                        &rejection.topic,
-                        (self.batch_bytes / SHRINK_FACTOR).max(1),
-                    ),
-                )
+                let bytes = (self.batch_bytes / SHRINK_FACTOR).max(1);
+                self.batch_size.set_max_bytes(bytes);
+                let failure = Failure::retriable(format!(
+                    "batches of up to {} bytes are larger than max.message.bytes of topic {:?}; they \
+                     hold up to {bytes} bytes from now on",
+                    self.batch_bytes, rejection.topic
+                ));
+                Some(failure.restarting(Restart::SmallerBatches))
             }
             (Code::InvalidRecord | Code::InvalidTimestamp, Some(suspects)) => {
                 self.batch_size.suspect(suspects);
@@ -379,17 +381,5 @@ impl Client {
                 None
             }
         }
-    }
-
-    /// Limits the next producer's batches to `bytes`, and returns the retriable failure that
-    /// restarts it.
-    fn reduce_batch_size(&self, topic: &str, bytes: usize) -> Failure {
-        self.batch_size.set_max_bytes(bytes);
-        Failure::retriable(format!(
-            "batches of up to {} bytes are larger than max.message.bytes of topic {topic:?}; they \
-             hold up to {bytes} bytes from now on",
-            self.batch_bytes
-        ))
-        .restarting(Restart::SmallerBatches)
     }
 }
