@@ -71,7 +71,7 @@ impl ObserverTasks {
         match (sampled, &mut self.last_sample) {
             (Some(lsn), Some(sample)) => sample.lsn = Some(lsn),
             _ if self.is_stopping => self.last_sample = None,
-            _ => self.sampler.restart_for_late_tables()?,
+            _ => self.sampler.late_tables.restart_if_found()?,
         }
         Ok(())
     }

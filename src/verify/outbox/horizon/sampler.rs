@@ -24,7 +24,7 @@ use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::kafka::WrittenEnds;
 use crate::offset::{
-    Horizon, HorizonTracker, LateJoin, OwnTables, Ownership, RowScope, XminSample, is_complete,
+    Horizon, HorizonTracker, LateJoin, OwnTables, Ownership, RowScope, is_complete,
 };
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::{Session, SessionPermits};
@@ -395,7 +395,7 @@ impl HorizonSampler {
 
 /// The handle of the task that samples the oldest open transaction. Dropping the handle ends the task.
 pub(crate) struct SamplerTask {
-    late_tables: LateTables,
+    pub(crate) late_tables: LateTables,
     samples: mpsc::Receiver<Option<Lsn>>,
     requested: Arc<Notify>,
     _task: AbortOnDropHandle<()>,
@@ -411,11 +411,5 @@ impl SamplerTask {
     pub(crate) async fn next(&mut self) -> Result<Option<Lsn>, Failure> {
         let sample = self.samples.recv().await;
         sample.ok_or_else(|| Failure::internal("the sampling of open transactions has ended"))
-    }
-
-    /// Returns an error that restarts the connector if it is time to recover the rows that a table
-    /// had before it was added to the publication.
-    pub(crate) fn restart_for_late_tables(&self) -> Result<(), Failure> {
-        self.late_tables.restart_if_found()
     }
 }
