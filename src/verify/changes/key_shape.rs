@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::decoder::key_parts;
 use super::encoder::{Encoder, Image};
 use super::json::Members;
-use super::tables::ComparedTable;
 use crate::avro::Schema;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
@@ -55,19 +54,7 @@ enum Encoding {
 impl KeyShape {
     /// # Errors
     /// `Config` if the table's rows cannot be published.
-    pub(super) async fn of_unit(
-        connector: &SourceConnector,
-        table: &ComparedTable<'_>,
-        access: RegistryAccess,
-    ) -> Result<Vec<Self>, Failure> {
-        let mut shapes = Vec::new();
-        for plan in table.plans() {
-            shapes.push(Box::pin(Self::probe(connector, plan, access)).await?);
-        }
-        Ok(shapes)
-    }
-
-    async fn probe(
+    pub(super) async fn probe(
         connector: &SourceConnector,
         plan: &Plan,
         access: RegistryAccess,

@@ -252,7 +252,11 @@ impl<'c> Inspection<'c> {
             .tables()
             .any(|it| self.outdated.with_old_keys.contains(&it.origin.oid))
         {
-            let shapes = KeyShape::of_unit(self.connector, &first, self.registry_access).await?;
+            let mut shapes = Vec::new();
+            for plan in first.plans() {
+                let probing = KeyShape::probe(self.connector, plan, self.registry_access);
+                shapes.push(Box::pin(probing).await?);
+            }
             first.key_shapes = shapes.into();
         }
         Ok(Prepared::Table(Box::new(first)))
