@@ -78,16 +78,11 @@ impl Topics {
         server_time_ms: i64,
     ) -> Result<Self, Failure> {
         let client_id = format!("walpost-compare-{}", connector.name);
-        let sets_timestamps = |kind: &TransformKind| matches!(kind, TransformKind::EventRouter(router) if router.timestamp.is_some());
         Ok(Self {
             reader: Arc::new(TopicReader::open(&connector.delivery.producer, &client_id)?),
             id_header,
             compares_content: connector.recovery.unsent_condition.is_some(),
-            has_column_timestamps: connector
-                .routing
-                .transforms
-                .iter()
-                .any(|transform| sets_timestamps(&transform.kind)),
+            has_column_timestamps: has_column_timestamps(connector),
             earliest_column_ms: None,
             server_time_ms,
             clock_lag_ms: (server_time_ms - wall_clock_ms()).max(0),
@@ -201,9 +196,7 @@ impl Topics {
                     }
                     return;
                 };
-                let fingerprint =
-                    Fingerprint::of(record.topic(), &id, record.key(), record.payload());
-                visit(&mut state, record, &id, fingerprint);
+                visit(&mut state, record, &id, record_fingerprint(record, &id));
             })?;
             Ok((state, scanned, without_id, topics))
         });
@@ -240,9 +233,7 @@ impl Topics {
             reader.scan_partitions(&partitions, &start, cancel, |record| {
                 progress.fetch_add(1, Relaxed);
                 if let Some(id) = event_id(record, &id_header) {
-                    let fingerprint =
-                        Fingerprint::of(record.topic(), &id, record.key(), record.payload());
-                    visit(&mut state, record, &id, fingerprint);
+                    visit(&mut state, record, &id, record_fingerprint(record, &id));
                 }
             })?;
             Ok(state)
@@ -364,7 +355,7 @@ impl Topics {
                     row: None,
                 };
                 let event = event_id(record, &id_header).map(|id| {
-                    let fingerprint = Fingerprint::of(topic, &id, record.key(), record.payload());
+                    let fingerprint = record_fingerprint(record, &id);
                     (id.into_owned(), fingerprint)
                 });
                 of_key.retain(|earlier| earlier.last.partition != last.partition);
@@ -502,6 +493,18 @@ impl Topics {
             outcome.map_err(|error| Failure::internal("read the event topics").caused_by(error));
         outcome?.map_err(explain_missing_acl)
     }
+}
+
+/// Whether a column sets the timestamps of the connector's records.
+pub(super) fn has_column_timestamps(connector: &SourceConnector) -> bool {
+    connector.routing.transforms.iter().any(|transform| {
+        matches!(&transform.kind, TransformKind::EventRouter(router) if router.timestamp.is_some())
+    })
+}
+
+/// [`Fingerprint::of`] a record with the event id `id`.
+pub(super) fn record_fingerprint(record: &BorrowedMessage<'_>, id: &str) -> Fingerprint {
+    Fingerprint::of(record.topic(), id, record.key(), record.payload())
 }
 
 /// [`Fingerprint::of_content`] of a record with the event id `id`.

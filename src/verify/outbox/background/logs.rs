@@ -14,8 +14,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use rdkafka::Message as _;
-
 use super::absence::LogFacts;
 use super::anchor::checksum;
 use super::recent::RecentRecords;
@@ -26,8 +24,7 @@ use crate::kafka::{
     Anchors, PartitionCursor, ScanStart, TopicChange, TopicCursor, TopicSettings, short_topic_id,
 };
 use crate::offset::{FollowedTopic, LogHistory, ReadPartition, VerifiedPosition};
-use crate::verify::outbox::fingerprints::Fingerprint;
-use crate::verify::outbox::topics::{Topics, content_fingerprint, event_id};
+use crate::verify::outbox::topics::{Topics, content_fingerprint, event_id, record_fingerprint};
 
 /// Reads the new records of the topics that outbox rows are routed to, and notices a topic that has lost
 /// records.
@@ -270,12 +267,7 @@ impl Follower {
                     if compares_content && let Some(content) = content_fingerprint(record, &id) {
                         recent.add(content);
                     }
-                    recent.add(Fingerprint::of(
-                        record.topic(),
-                        &id,
-                        record.key(),
-                        record.payload(),
-                    ));
+                    recent.add(record_fingerprint(record, &id));
                 },
             )?;
             Ok((cursors, recent))

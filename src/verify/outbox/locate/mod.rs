@@ -17,13 +17,13 @@ use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::judge::Judge;
 use super::letters::LetteredEvent;
 use super::rows::Row;
-use super::topics::content_fingerprint;
+use super::topics::{content_fingerprint, has_column_timestamps};
 use super::{Comparison, RowState, SCAN_MARGIN_MS, letters};
 use crate::common::diagnostic::Diagnostic;
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
 use crate::common::log::{LogCode, warn};
-use crate::config::{RecordTime, SourceConnector, Topics as Subscription, TransformKind};
+use crate::config::{RecordTime, SourceConnector, Topics as Subscription};
 use crate::offset::Horizon;
 use crate::source::Condition;
 use crate::verify::outbox::PendingRows;
@@ -96,11 +96,8 @@ impl LocatedEvent {
     /// Only a topic with `message.timestamp.type=LogAppendTime` knows when a record was published. With
     /// `record.timestamp=processing`, the record may still have waited for Kafka after its timestamp.
     pub(crate) fn times(&self, connector: &SourceConnector) -> Vec<(&'static str, i64)> {
-        let has_time_column = connector.routing.transforms.iter().any(|transform| {
-            matches!(&transform.kind, TransformKind::EventRouter(router) if router.timestamp.is_some())
-        });
-        let has_processing_time =
-            connector.routing.record_time == RecordTime::Processing && !has_time_column;
+        let has_processing_time = connector.routing.record_time == RecordTime::Processing
+            && !has_column_timestamps(connector);
         let mut times = Vec::new();
         // The application or its session has chosen the zone, and nothing records which.
         let written = if self.is_time_local {
