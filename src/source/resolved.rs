@@ -374,21 +374,14 @@ fn first_length(rules: &[(usize, Vec<Pattern>)], path: &str) -> Option<usize> {
 /// The table as the stream would describe it, without type modifiers.
 pub(super) fn expected_relation(
     table: &Table,
-    name: &TableName,
+    name: TableName,
     publication: &Publication,
 ) -> Relation {
     let columns = publication.columns(table).into_iter().map(|column| Column {
-        name: column.name.clone(),
-        key: table.is_in_identity(table.identity, &column.name),
-        type_oid: column.type_oid,
         type_modifier: -1,
+        ..column.as_sent()
     });
-    Relation {
-        oid: table.oid,
-        name: name.clone(),
-        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
-        columns: columns.collect(),
-    }
+    table.relation(name, columns.collect())
 }
 
 #[cfg(test)]

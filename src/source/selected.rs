@@ -87,7 +87,7 @@ impl<'c> SelectedTables<'c> {
     ) -> Result<(Relation, ResolvedTable), Failure> {
         let connector = self.connector;
         let name = sender.configured_name(&connector.tables);
-        let relation = expected_relation(table, &name, &self.publication);
+        let relation = expected_relation(table, name, &self.publication);
         let options = connector.change_events.as_ref();
         let description = self.types.description(&relation, table, options)?;
         let names = RuleNames::of(sender, &connector.tables);

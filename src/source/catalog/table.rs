@@ -8,7 +8,8 @@ use crate::common::diagnostic::Step;
 use crate::common::table::{Oid, TableName};
 use crate::common::xid::Xid;
 use crate::config::TableFilter;
-use crate::postgres::identifier;
+use crate::postgres::{identifier, row};
+use crate::source::row::Relation;
 
 /// The transaction that last gave a table its name or its owner, and that owner.
 pub(crate) type Renamed = (Xid, Oid);
@@ -107,6 +108,18 @@ pub(crate) struct Key {
     pub(crate) is_partial: bool,
 }
 
+impl Column {
+    /// The column as the stream describes it. Only [`Table::relation`] knows whether it is in the key.
+    pub(crate) fn as_sent(&self) -> row::Column {
+        row::Column {
+            name: self.name.clone(),
+            key: false,
+            type_oid: self.type_oid,
+            type_modifier: self.type_modifier,
+        }
+    }
+}
+
 impl Key {
     /// Its columns without those of `INCLUDE`.
     pub(crate) fn key_columns(&self) -> impl Iterator<Item = &String> {
@@ -155,6 +168,20 @@ impl Table {
 
     pub(crate) fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// Describes the table as the stream would, and marks those of the `columns` that are in its identity.
+    pub(crate) fn relation(&self, name: TableName, mut columns: Vec<row::Column>) -> Relation {
+        for column in &mut columns {
+            column.key = self.is_in_identity(self.identity, &column.name)
+                && self.column(&column.name).is_some();
+        }
+        Relation {
+            oid: self.oid,
+            name,
+            replica_identity: u8::try_from(self.identity).unwrap_or(b'd'),
+            columns,
+        }
     }
 
     /// Its partitions that hold rows.

@@ -110,10 +110,16 @@ impl Plan {
         verify_access(reader, user)?;
 
         let sent = publication.columns(table);
-        let sent = attributes
+        let columns = attributes
             .iter()
-            .filter(|it| sent.iter().any(|column| column.name == it.0));
-        let mut relation = relation(table, captured, sent);
+            .filter(|it| sent.iter().any(|column| column.name == it.0))
+            .map(|(name, type_oid, type_modifier, _)| Column {
+                name: name.clone(),
+                key: false,
+                type_oid: *type_oid,
+                type_modifier: *type_modifier,
+            });
+        let mut relation = table.relation(captured.name.clone(), columns.collect());
         let names = RuleNames::of(table, &connector.tables);
         let options = connector.change_events.as_ref();
         let mut description = basis.types.description(&relation, table, options)?;
@@ -284,25 +290,6 @@ fn key_types(key: &[String], attributes: &[Attribute]) -> String {
         .filter_map(|name| attributes.iter().find(|it| it.0 == *name));
     let types = of_key.map(|(_, oid, modifier, collation)| format!("{oid}/{modifier}/{collation}"));
     Vec::from_iter(types).join(" ")
-}
-
-fn relation<'a>(
-    table: &Table,
-    captured: &CapturedTable,
-    sent: impl Iterator<Item = &'a Attribute>,
-) -> Relation {
-    let columns = sent.map(|(name, type_oid, type_modifier, _)| Column {
-        name: name.clone(),
-        key: table.is_in_identity(table.identity, name),
-        type_oid: *type_oid,
-        type_modifier: *type_modifier,
-    });
-    Relation {
-        oid: table.oid,
-        name: captured.name.clone(),
-        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
-        columns: columns.collect(),
-    }
 }
 
 /// A condition for the rows of a partition, with which Postgres skips the other partitions.

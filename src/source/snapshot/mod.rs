@@ -27,7 +27,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::table::Oid;
 use crate::config::{Database, Pattern, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_described_columns};
-use crate::postgres::row::{Cell, Column, Span, Tuple};
+use crate::postgres::row::{Cell, Span, Tuple};
 use crate::postgres::{
     BACKEND, BlockingWatch, Connection, Doing, LockTimeout, Purpose, QueryResult, Session,
     identifier, sqlstate, unexpected_tag,
@@ -712,24 +712,10 @@ impl SnapshotReader {
             .current
             .tables
             .iter()
-            .map(|(table, _)| Arc::new(relation(table, columns.clone())))
+            .map(|(table, _)| Arc::new(table.relation(table.name.clone(), columns.clone())))
             .collect();
         self.state = State::Reading(Arc::clone(&self.current.relations[0]));
         Ok(())
-    }
-}
-
-/// Describes `table` as the stream would.
-fn relation(table: &Table, mut columns: Vec<Column>) -> Relation {
-    for column in &mut columns {
-        column.key = table.column(&column.name).is_some()
-            && table.is_in_identity(table.identity, &column.name);
-    }
-    Relation {
-        oid: table.oid,
-        name: table.name.clone(),
-        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
-        columns,
     }
 }
 

@@ -46,12 +46,7 @@ impl Projection {
             .columns
             .iter()
             .filter(|column| !unsent.contains(&column.name));
-        let columns = published.clone().map(|column| Column {
-            name: column.name.clone(),
-            key: false,
-            type_oid: column.type_oid,
-            type_modifier: column.type_modifier,
-        });
+        let columns = published.clone().map(|column| column.as_sent());
         let projection = Self {
             positions: published.map(|column| position(&column.name)).collect(),
             width: selected.len(),

@@ -13,7 +13,7 @@ use crate::common::error::Failure;
 use crate::common::table::Oid;
 use crate::config::SourceConnector;
 use crate::source::catalog::{Catalog, Publication, Table, TypeMembers, Types, oid_array};
-use crate::source::resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
+use crate::source::resolved::{ColumnRule, ResolvedTable, RuleNames};
 use crate::source::row::{Relation, TableFacts};
 use crate::source::tables::restrictions::Restrictions;
 
@@ -159,11 +159,9 @@ impl DefinitionRows {
         let mut definitions = Vec::new();
         for sender in senders {
             let name = sender.configured_name(&connector.tables);
-            let mut relation = expected_relation(sender, &name, publication);
             let sent = publication.columns(sender);
-            for (column, sent) in relation.columns.iter_mut().zip(&sent) {
-                column.type_modifier = sent.type_modifier;
-            }
+            let relation =
+                sender.relation(name, sent.iter().map(|column| column.as_sent()).collect());
             let description =
                 self.types
                     .description(&relation, sender, connector.change_events.as_ref())?;

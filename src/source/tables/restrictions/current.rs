@@ -10,10 +10,8 @@ use crate::common::table::{Oid, TableName};
 use crate::config::SourceConnector;
 use crate::offset::{ExcludedTable, Treatment};
 use crate::postgres::LockWait;
-use crate::postgres::row::Column;
-use crate::source::catalog::{Catalog, Publication, Selection, Table, Types};
+use crate::source::catalog::{Catalog, Column, Publication, Selection, Table, Types};
 use crate::source::resolved::RuleNames;
-use crate::source::row::Relation;
 use crate::source::{RouteTable, TableRouting, is_change_table};
 
 /// The masks, filters and exclusions that apply to the selected tables now.
@@ -246,7 +244,8 @@ fn see(
     table: &Table,
     publication: &Publication,
 ) -> Result<SeenTable, Failure> {
-    let relation = with_all_columns(table, table.configured_name(&connector.tables));
+    let all_columns = table.columns.iter().map(Column::as_sent).collect();
+    let relation = table.relation(table.configured_name(&connector.tables), all_columns);
     let options = connector.change_events.as_ref();
     let facts = match &rows.types {
         Some(types) => Some(types.description(&relation, table, options)?.facts),
@@ -275,19 +274,4 @@ fn see(
     seen.is_listed = true;
     seen.may_be_detached = rows.possibly_detached.contains(&table.oid);
     Ok(seen)
-}
-
-fn with_all_columns(table: &Table, name: TableName) -> Relation {
-    let columns = table.columns.iter().map(|column| Column {
-        name: column.name.clone(),
-        key: table.is_in_identity(table.identity, &column.name),
-        type_oid: column.type_oid,
-        type_modifier: column.type_modifier,
-    });
-    Relation {
-        oid: table.oid,
-        name,
-        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
-        columns: columns.collect(),
-    }
 }
