@@ -9,6 +9,7 @@ use super::stream::facts::StreamFacts;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::common::table::{Oid, TableName};
 use crate::common::xid::FullXid;
+use crate::config::ChangeEvents;
 use crate::postgres::row::{Cell, Column, Tuple};
 
 /// A table as the stream last described it. Rows that follow are read with this and no other.
@@ -21,6 +22,20 @@ pub(crate) struct Relation {
     pub(crate) replica_identity: u8,
     /// The published columns, in the order of the rows.
     pub(crate) columns: Vec<Column>,
+}
+
+impl Relation {
+    /// Whether `message.key.columns` names the column.
+    pub(super) fn is_configured_key(&self, options: Option<&ChangeEvents>, column: &str) -> bool {
+        let mut patterns = options.iter().flat_map(|options| &options.key_columns);
+        patterns.any(|pattern| pattern.matches(&format!("{}.{column}", self.name)))
+    }
+
+    pub(super) fn has_configured_key(&self, options: Option<&ChangeEvents>) -> bool {
+        self.columns
+            .iter()
+            .any(|column| self.is_configured_key(options, &column.name))
+    }
 }
 
 /// What the stream does not say of a table, read from the catalog when its relation arrives.

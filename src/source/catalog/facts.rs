@@ -202,15 +202,12 @@ impl Origin<'_> {
         self.relation.replica_identity == b'd' && !self.identity().is_empty()
     }
 
-    /// Whether `message.key.columns` names the column.
     fn is_configured(&self, column: &str) -> bool {
-        let mut patterns = self.change_events.iter().flat_map(|it| &it.key_columns);
-        patterns.any(|pattern| pattern.matches(&format!("{}.{column}", self.relation.name)))
+        self.relation.is_configured_key(self.change_events, column)
     }
 
     fn has_configured_key(&self) -> bool {
-        let mut columns = self.relation.columns.iter();
-        columns.any(|column| self.is_configured(&column.name))
+        self.relation.has_configured_key(self.change_events)
     }
 
     /// Whether the key's columns and their order are known without a table.
@@ -281,9 +278,8 @@ impl Origin<'_> {
         let substituted = (0..types.len()).filter(|index| types[*index].is_substitute);
         let columns = types.iter().zip(&facts.columns);
         let current = self.table.columns.iter().filter(|_| !is_catalog_behind);
-        let is_sent = |name: &str| self.relation.columns.iter().any(|it| it.name == name);
         let own = current.clone().filter(|_| !self.is_replacement);
-        let numbered = own.filter(|it| !it.generated || is_sent(&it.name));
+        let numbered = own.filter(|it| !it.generated || self.is_sent(&it.name));
         Description {
             numbered_columns: numbered.map(|it| (it.number, it.name.clone())).collect(),
             catalog_columns: current.map(|it| (it.name.clone(), it.type_oid)).collect(),

@@ -23,10 +23,10 @@ impl Replacing {
             return Self::default();
         };
         let routing = &connector.routing;
-        let mut keeps_key = relation.columns.iter().all(|column| {
-            let path = format!("{}.{}", relation.name, column.name);
-            column.key || !options.key_columns.iter().any(|key| key.matches(&path))
-        });
+        let mut keeps_key = relation
+            .columns
+            .iter()
+            .all(|column| column.key || !relation.is_configured_key(Some(options), &column.name));
         let mut has_delete = true;
         let mut has_tombstone = options.tombstones;
         for transform in &routing.transforms {

@@ -153,13 +153,7 @@ pub(crate) struct Layout {
 impl Layout {
     pub(crate) fn of(connector: &SourceConnector, change: &Change<'_>) -> Self {
         let relation: &Relation = change.relation;
-        let mut patterns = connector
-            .change_events
-            .iter()
-            .flat_map(|it| &it.key_columns);
-        let path = |it: &Column| format!("{}.{}", relation.name, it.name);
-        let has_configured_key =
-            patterns.any(|pattern| relation.columns.iter().any(|it| pattern.matches(&path(it))));
+        let has_configured_key = relation.has_configured_key(connector.change_events.as_ref());
         let shows_key = relation.replica_identity == b'd' && !has_configured_key;
         let key = relation.columns.iter().filter(|it| shows_key && it.key);
         Self {

@@ -44,23 +44,13 @@ fn is_in_key(
     facts: Option<&TableFacts>,
     index: usize,
 ) -> bool {
-    if is_in_configured_key(connector, relation, index) {
+    let options = connector.change_events.as_ref();
+    if relation.is_configured_key(options, &relation.columns[index].name) {
         return true;
     }
     let is_in_own_key = (relation.replica_identity == b'd' && relation.columns[index].key)
         || facts.is_some_and(|facts| facts.columns[index].key.is_some());
-    is_in_own_key
-        && !(0..relation.columns.len())
-            .any(|other| is_in_configured_key(connector, relation, other))
-}
-
-fn is_in_configured_key(connector: &SourceConnector, relation: &Relation, index: usize) -> bool {
-    let column = &relation.columns[index].name;
-    connector
-        .change_events
-        .iter()
-        .flat_map(|options| &options.key_columns)
-        .any(|entry| entry.matches(&format!("{}.{column}", relation.name)))
+    is_in_own_key && !relation.has_configured_key(options)
 }
 
 fn routes_by(router: &Router, column: &str) -> bool {
