@@ -291,9 +291,9 @@ impl OutboxLosses {
                 message: problem.to_string(),
             };
             state.add(Cause {
-                tables: coverage.unpublished().to_vec(),
+                tables: coverage.unpublished.clone(),
                 concerns_all,
-                labels: coverage.unpublished_labels().to_vec(),
+                labels: coverage.unpublished_labels.clone(),
                 ended: None,
                 ..Cause::ended(kind, since)
             });

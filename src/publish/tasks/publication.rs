@@ -146,15 +146,15 @@ impl TableLog {
 
     /// Logs what is new, and fails readiness while there are problems.
     fn report(&self, coverage: &Coverage, telemetry: &Telemetry) {
-        for text in coverage.warnings() {
+        for text in &coverage.warnings {
             self.warn_once(LogCode::PublicationMismatch, text.clone());
         }
-        telemetry.set_concerns(ConcernKind::WithheldTable, coverage.withheld().clone());
+        telemetry.set_concerns(ConcernKind::WithheldTable, coverage.withheld.clone());
         telemetry.set_concerns(
             ConcernKind::RejectedWrites,
-            coverage.rejected_writes().to_vec(),
+            coverage.rejected_writes.clone(),
         );
-        for table in coverage.added_late() {
+        for table in &coverage.added_late {
             // An incremental snapshot follows, or a warning that none does.
             if self.has_change_events {
                 info!("added {table} to the publication");
@@ -164,12 +164,9 @@ impl TableLog {
                 "changed the publication of an existing slot: added {table};"
             ));
         }
-        self.logged
-            .lock()
-            .unpublished
-            .extend(coverage.unpublished());
+        self.logged.lock().unpublished.extend(&coverage.unpublished);
         let mut problems = coverage.problems();
-        if coverage.slot_exists() && !self.has_change_events {
+        if coverage.slot_exists && !self.has_change_events {
             self.note_causes(coverage, &problems);
         }
         let current = problems.iter().cloned().collect();
@@ -187,13 +184,13 @@ impl TableLog {
     }
 
     fn note_causes(&self, coverage: &Coverage, problems: &[Diagnostic]) {
-        let unpublished = coverage.unpublished();
+        let unpublished = &coverage.unpublished;
         // A further problem, such as a publication without inserts, may concern any table.
-        let has_others = problems.len() + coverage.added_late().len() > unpublished.len();
+        let has_others = problems.len() + coverage.added_late.len() > unpublished.len();
         self.causes.set_current(problems, coverage, has_others);
-        if !coverage.added_late().is_empty() {
+        if !coverage.added_late.is_empty() {
             self.causes
-                .add_late_table(&coverage.added_late().join(", "), unpublished);
+                .add_late_table(&coverage.added_late.join(", "), unpublished);
         }
     }
 
@@ -277,7 +274,7 @@ pub(in crate::publish) async fn prepare(
     coverage.add_problems(deselected);
     if with_snapshot && log.has_change_events {
         // The snapshot has the rows of every table that the publication has by now.
-        coverage.forget_added_late();
+        coverage.added_late.clear();
     }
     log.causes.recall();
     log.report(&coverage, telemetry);

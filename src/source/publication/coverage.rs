@@ -30,19 +30,20 @@ pub(crate) struct Coverage {
     /// Why events are missing or cannot be published. Other tables may be unaffected.
     pub(in crate::source) problems: Vec<Diagnostic>,
     /// Probable mistakes that do not fail readiness.
-    pub(in crate::source) warnings: Vec<Diagnostic>,
+    pub(crate) warnings: Vec<Diagnostic>,
     pub(in crate::source) changes: Vec<PublicationChange>,
     /// OIDs of the outbox tables that the publication lacked.
-    pub(in crate::source) unpublished: Vec<Oid>,
+    pub(crate) unpublished: Vec<Oid>,
     /// The `schema.table` of those tables.
-    pub(in crate::source) unpublished_labels: Vec<String>,
-    pub(in crate::source) slot_exists: bool,
+    pub(crate) unpublished_labels: Vec<String>,
+    /// Without a slot, no event can have been lost yet.
+    pub(crate) slot_exists: bool,
     /// The tables that were added although the slot already existed.
-    pub(in crate::source) added_late: Vec<String>,
+    pub(crate) added_late: Vec<String>,
     /// Why tables are not added although they could be.
-    pub(in crate::source) withheld: BTreeSet<Diagnostic>,
+    pub(crate) withheld: BTreeSet<Diagnostic>,
     /// Why Postgres rejects the updates and deletes of published tables. No event is missing for that.
-    pub(in crate::source) rejected_writes: Vec<Diagnostic>,
+    pub(crate) rejected_writes: Vec<Diagnostic>,
 }
 
 /// An `ALTER PUBLICATION` for one table, which mode and role allow.
@@ -109,39 +110,6 @@ impl Coverage {
     /// Whether [`Self::alter_publication`] has statements to run.
     pub(crate) fn has_changes(&self) -> bool {
         !self.changes.is_empty()
-    }
-
-    pub(crate) fn unpublished(&self) -> &[Oid] {
-        &self.unpublished
-    }
-
-    pub(crate) fn unpublished_labels(&self) -> &[String] {
-        &self.unpublished_labels
-    }
-
-    /// Without a slot, no event can have been lost yet.
-    pub(crate) fn slot_exists(&self) -> bool {
-        self.slot_exists
-    }
-
-    pub(crate) fn added_late(&self) -> &[String] {
-        &self.added_late
-    }
-
-    pub(crate) fn forget_added_late(&mut self) {
-        self.added_late.clear();
-    }
-
-    pub(crate) fn warnings(&self) -> &[Diagnostic] {
-        &self.warnings
-    }
-
-    pub(crate) fn withheld(&self) -> &BTreeSet<Diagnostic> {
-        &self.withheld
-    }
-
-    pub(crate) fn rejected_writes(&self) -> &[Diagnostic] {
-        &self.rejected_writes
     }
 
     /// Runs the changes, and returns the statements that succeeded. Once there is a slot,

@@ -83,7 +83,7 @@ impl Review {
                 .iter_mut()
                 .filter(|it| it.urgency == Urgency::IfAdded)
             {
-                if coverage.withheld().contains(&loss.without_publication()) {
+                if coverage.withheld.contains(&loss.without_publication()) {
                     loss.urgency = Urgency::AtOnce;
                 }
             }
