@@ -50,7 +50,7 @@ pub(crate) use outbox::rows::{
     BlockRange, CLEANUP_AGE_DAYS, CleanupPart, CleanupParts, CleanupSigns, ComparedTable,
     Condition, FoundRow, KeyNumbers, OrderedRead, OutboxReader, RowColumns, RowDetails, RowEvent,
     RowFilters, RowId, RowPlace, Selection, TableActivity, TableSummary, TableSurvey,
-    UNKNOWN_COMMAND, VersionSample, counted_changes, counted_deletes, estimated_bytes,
+    UNKNOWN_COMMAND, VersionSample, counted_changes, estimated_bytes,
 };
 #[cfg(test)]
 pub(crate) use outbox::rows::{CleanupRun, has_cutoff};

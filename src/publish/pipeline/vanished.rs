@@ -35,7 +35,7 @@ impl VanishedValues {
         // Unless it is tolerated, a publication without wanted deletes is reported as a problem of its own.
         let has_deletes = if connector.publication.tolerate_mismatch {
             let publication = Catalog::new(session)
-                .publication_for_table(connector, relation.oid)
+                .publication_for_tables(connector, &[relation.oid])
                 .await?;
             publication.deletes
         } else {

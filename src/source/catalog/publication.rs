@@ -248,17 +248,8 @@ impl Catalog<'_> {
         Ok(publication.unwrap_or_else(|| Publication::planned(connector)))
     }
 
-    /// [`Catalog::publication_of`] without the members that do not concern the table `oid`, its ancestors or its
-    /// partitions. Its cost does not depend on the number of other tables.
-    pub(crate) async fn publication_for_table(
-        self,
-        connector: &SourceConnector,
-        oid: Oid,
-    ) -> Result<Publication, Failure> {
-        self.publication_for_tables(connector, &[oid]).await
-    }
-
-    /// [`Catalog::publication_for_table`] for several tables.
+    /// [`Catalog::publication_of`] without the members that do not concern the tables `oids`, their ancestors or
+    /// their partitions. Its cost does not depend on the number of other tables.
     pub(crate) async fn publication_for_tables(
         self,
         connector: &SourceConnector,

@@ -17,7 +17,7 @@ use crate::common::table::Oid;
 use crate::common::xid::Xid;
 use crate::config::SourceConnector;
 use crate::postgres::Session;
-use crate::source::tables::{CapturedTables, ShapeOf, StreamTables, streamed_tables};
+use crate::source::tables::{CapturedTables, ShapeOf, StreamTables, list_tables};
 use crate::source::{CatalogListing, RouteTable, SessionFactory, follow_outboxes};
 
 const PURPOSE: &str = "snapshot catalog";
@@ -238,12 +238,12 @@ impl ChunkReader {
                     own: self.sessions.ownership.all(),
                     checked: checked.as_deref(),
                 };
-                let mut captured = streamed_tables(
+                let mut captured = list_tables(
                     session,
                     &open.connector,
                     self.routing,
                     self.shape_of,
-                    &stream,
+                    Some(&stream),
                 )
                 .await?;
                 let next_xid = session

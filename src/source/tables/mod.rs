@@ -34,7 +34,7 @@ pub(crate) use known::verification::{ComparisonResult, Evidence, TableResult, Ta
 pub(super) use listing::Exposure;
 pub(crate) use listing::{
     CapturedTable, CapturedTables, Destination, PartitionedTable, RecordShape, ShapeOf,
-    StreamTables, captured_tables, streamed_tables, usable_key,
+    StreamTables, captured_tables, list_tables, usable_key,
 };
 pub(crate) use restrictions::Probes;
 pub(super) use restrictions::Restrictions;

@@ -8,7 +8,7 @@ use crate::common::error::Failure;
 use crate::offset::OwnTables;
 use crate::postgres::{Session, sqlstate};
 use crate::source::list_catalog;
-use crate::source::tables::{RecordShape, ShapeOf, StreamTables, captured_tables, streamed_tables};
+use crate::source::tables::{RecordShape, ShapeOf, StreamTables, captured_tables, list_tables};
 
 const TABLES: &str = "CREATE TYPE mood AS ENUM ('good'); \
     CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1'; \
@@ -162,7 +162,7 @@ async fn an_earlier_listing_gives_the_same_tables_as_a_new_one() {
         assert_eq!(found, is_current, "{sql}");
         let checked = Some(&earlier);
         let stream = StreamTables { own, checked };
-        let listing = streamed_tables(session, &connector, route_table, shape_of, &stream);
+        let listing = list_tables(session, &connector, route_table, shape_of, Some(&stream));
         let it = listing.await.unwrap();
         let tables = format!("{:?}", (it.tables, it.partitioned, it.type_members));
         assert_eq!(tables, database.list().await.unwrap(), "{sql}");

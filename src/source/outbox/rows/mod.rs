@@ -43,7 +43,7 @@ pub(crate) use place::{BlockRange, RowPlace};
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, TIED, Tids};
 pub(crate) use query::{Condition, OrderedRead, UNKNOWN_COMMAND};
 pub(crate) use summary::TableSummary;
-pub(crate) use survey::{TableSurvey, counted_changes, counted_deletes, estimated_bytes};
+pub(crate) use survey::{TableSurvey, counted_changes, estimated_bytes};
 pub(crate) use table::{ComparedTable, FoundRow, RowFilters, TableActivity, VersionSample};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.

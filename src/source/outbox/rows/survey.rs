@@ -209,13 +209,3 @@ pub(crate) async fn estimated_bytes(session: &Session, tables: &[Oid]) -> Result
     );
     session.row("read the size of the outbox", &sql).await
 }
-
-/// The number of deleted rows of these tables in the server's statistics. `None` on a standby, which counts
-/// none.
-pub(crate) async fn counted_deletes(
-    session: &Session,
-    tables: &[Oid],
-) -> Result<Option<u64>, Failure> {
-    let changes = counted_changes(session, tables).await?;
-    Ok(changes.map(|counts| counts.deletes))
-}

@@ -64,7 +64,7 @@ impl ValueStatement {
         let sql = format!("SELECT {}", version(oid));
         let defined: String = session.row("read the table's definition", &sql).await?;
         let defined = literal(&defined);
-        let publication = catalog.publication_for_table(connector, oid).await?;
+        let publication = catalog.publication_for_tables(connector, &[oid]).await?;
         let tables = catalog.tables(&[oid]).await?;
         let Some(table) = tables.first() else {
             return Ok(Preparation::NoTable);

@@ -33,7 +33,7 @@ pub(crate) use key::{NoUsableKey, usable_key};
 pub(super) use key_constraint::KeyConstraint;
 pub(super) use origin::{Additions, Origin};
 pub(crate) use partitioned::PartitionedTable;
-pub(crate) use read::{StreamTables, captured_tables, streamed_tables};
+pub(crate) use read::{StreamTables, captured_tables, list_tables};
 pub(super) use stamps::{DataFile, TableStamps};
 
 /// A selected table, or a partition of one, under whose name the publication sends rows.

@@ -40,7 +40,7 @@ pub(crate) async fn captured_tables(
     routing: RouteTable,
     shape_of: ShapeOf,
 ) -> Result<CapturedTables, Failure> {
-    list(session, connector, routing, shape_of, None).await
+    list_tables(session, connector, routing, shape_of, None).await
 }
 
 /// What a running connector knows of its tables before it lists them.
@@ -51,18 +51,8 @@ pub(crate) struct StreamTables<'a> {
     pub(crate) checked: Option<&'a CatalogListing>,
 }
 
-/// [`captured_tables`] with the table names that the stream uses.
-pub(crate) async fn streamed_tables(
-    session: &Session,
-    connector: &SourceConnector,
-    routing: RouteTable,
-    shape_of: ShapeOf,
-    stream: &StreamTables<'_>,
-) -> Result<CapturedTables, Failure> {
-    list(session, connector, routing, shape_of, Some(stream)).await
-}
-
-async fn list(
+/// [`captured_tables`], with the table names that the `stream` uses if there is one.
+pub(crate) async fn list_tables(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,

@@ -353,7 +353,7 @@ impl NameGuard {
         let catalog = Catalog::new(session);
         let oids = [seen.oid];
         let (publication, tables) = tokio::try_join!(
-            catalog.publication_for_table(&self.connector, seen.oid),
+            catalog.publication_for_tables(&self.connector, &oids),
             catalog.tables(&oids),
         )?;
         let membership = tables.first().map(|it| Membership::of(it, &publication));

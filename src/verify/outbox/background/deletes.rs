@@ -9,7 +9,7 @@
 use super::row_class::RunStart;
 use super::snapshot::{Part, Snapshot};
 use crate::common::error::Failure;
-use crate::source::counted_deletes;
+use crate::source::counted_changes;
 
 /// For each group of tables or partitions in `snapshot`, the time until which rows may have been
 /// deleted without having been streamed; `None` if nothing suggests that. `deleted_rows` is the
@@ -37,7 +37,10 @@ pub(super) async fn deleted_until_ms(
             false
         } else if is_first {
             let members = Vec::from_iter(part.table.member_oids());
-            cutoff_ms.is_none() && counted_deletes(&router.session, &members).await? > Some(0)
+            cutoff_ms.is_none()
+                && counted_changes(&router.session, &members)
+                    .await?
+                    .is_some_and(|counts| counts.deletes > 0)
         } else {
             let is_emptied = deleted_rows > 0 && part.rows.kept == 0;
             start
