@@ -13,7 +13,7 @@ use crate::config::syntax::key_list::{KeyColumn, KeyGroup, KeyTerms, NamedKeys, 
 use crate::config::{Config, SnapshotRequest, SourceConnector};
 use crate::postgres::Session;
 use crate::records::{KeyOverlap, delete_refusal, record_shape, route_table, shares_keys};
-use crate::source::incremental::{Key, KeySpeller, LocatedKey, Plan, Spelling};
+use crate::source::incremental::{Key, KeySpeller, LocatedKey, Plan, Spelling, Wanted};
 use crate::source::tables::{CapturedTable, CapturedTables, captured_tables};
 use crate::start::{StartupFacts, known_in};
 
@@ -191,7 +191,8 @@ async fn open(
     if target.tables.iter().any(|it| it.is_outbox) {
         return Err(Failure::config("an Event Router takes its rows"));
     }
-    let speller = KeySpeller::for_request(session, connector, target.tables[0]).await?;
+    let wanted = Wanted::Keys(KeyTerms::default());
+    let speller = KeySpeller::open(session, connector, target.tables[0], &wanted).await?;
     let plan = &speller.plan;
     let has_root_key = plan.tree.as_ref().is_some_and(|it| it.has_root_key);
     if target.tables.len() > 1 && !has_root_key {

@@ -10,7 +10,7 @@ use super::{Key, Wanted};
 use crate::common::error::Failure;
 use crate::common::table::Oid;
 use crate::config::SourceConnector;
-use crate::config::syntax::key_list::{KeyColumn, KeyTerms};
+use crate::config::syntax::key_list::KeyColumn;
 use crate::postgres::{Connection, Doing, Session, literal, sqlstate};
 use crate::source::tables::CapturedTable;
 
@@ -53,28 +53,17 @@ fn changed() -> Failure {
 }
 
 impl KeySpeller {
+    /// With [`Wanted::Keys`], the speller has the plan that the snapshot of the keys will have.
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
         table: &CapturedTable,
+        wanted: &Wanted,
     ) -> Result<Self, Failure> {
-        let plan = Plan::new(session, connector, table, &Wanted::All).await?;
-        Self::with_plan(plan.ok_or_else(changed)?, &connector.database.user).await
-    }
-
-    /// Like [`KeySpeller::open`], with the plan that the snapshot of the keys will have.
-    pub(crate) async fn for_request(
-        session: &Session,
-        connector: &SourceConnector,
-        table: &CapturedTable,
-    ) -> Result<Self, Failure> {
-        let wanted = Wanted::Keys(KeyTerms::default());
-        let plan = Plan::new(session, connector, table, &wanted).await?;
-        Self::with_plan(plan.ok_or_else(changed)?, &connector.database.user).await
-    }
-
-    async fn with_plan(plan: Plan, user: &str) -> Result<Self, Failure> {
         const ATTEMPT: &str = "read the key's types";
+        let plan = Plan::new(session, connector, table, wanted)
+            .await?
+            .ok_or_else(changed)?;
         let mut connection = plan.connect().await?;
         let mut columns = Vec::new();
         let mut types = Vec::new();
@@ -93,7 +82,7 @@ impl KeySpeller {
                 )));
             }
             if let Some(schema) = denied_schema {
-                return Err(missing_usage(&schema, user));
+                return Err(missing_usage(&schema, &connector.database.user));
             }
             columns.push(KeyColumn {
                 name: name.clone(),

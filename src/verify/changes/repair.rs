@@ -15,13 +15,13 @@ use super::tally::MAX_SUSPECTS;
 use crate::common::error::{Class, Failure};
 use crate::common::record::FastMap;
 use crate::common::table::Oid;
-use crate::config::syntax::key_list::MAX_REQUEST_KEYS;
+use crate::config::syntax::key_list::{KeyTerms, MAX_REQUEST_KEYS};
 use crate::config::{Converter, SourceConnector};
 use crate::kafka::{Role, Settings};
 use crate::postgres::Session;
 use crate::records::RecordBuilder;
 use crate::registry::Resolver;
-use crate::source::incremental::{Key, KeySpeller, Plan, Spelling};
+use crate::source::incremental::{Key, KeySpeller, Plan, Spelling, Wanted};
 
 pub(super) const FOREIGN: &str =
     "the topic has records of another producer, whose rows a delete could hit";
@@ -115,11 +115,12 @@ impl Planner<'_> {
         let harm = risks.snapshot_harm();
         // A snapshot would also publish rows that are not wanted.
         let may_take_snapshot = table.without_snapshot.is_none() && harm.is_none();
-        let opened = if table.siblings.is_empty() {
-            KeySpeller::open(self.session, self.connector, table.captured).await
+        let wanted = if table.siblings.is_empty() {
+            Wanted::All
         } else {
-            KeySpeller::for_request(self.session, self.connector, table.captured).await
+            Wanted::Keys(KeyTerms::default())
         };
+        let opened = KeySpeller::open(self.session, self.connector, table.captured, &wanted).await;
         let mut speller = match opened {
             Err(failure) if failure.class() == Class::Config => {
                 let cause = failure.to_string();
