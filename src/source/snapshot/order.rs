@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::common::error::Failure;
 use crate::postgres::{Session, identifier, literal};
 use crate::source::RowColumns;
-use crate::source::catalog::{Catalog, Table};
+use crate::source::catalog::{Catalog, Table, oid_array};
 
 /// The last of the columns that [`SnapshotOrder::sorted`] puts before those of its statements. It holds the index
 /// of the row's statement. A [`SnapshotReader`](super::SnapshotReader) removes these columns.
@@ -41,17 +41,12 @@ impl SnapshotOrder {
         tables: &[&Table],
         columns: RowColumns,
     ) -> Result<Self, Failure> {
-        let oids: Vec<String> = tables
-            .iter()
-            .flat_map(|table| {
-                table
-                    .with_partitions()
-                    .map(|part| part.oid)
-                    .chain(table.ancestors.iter().copied())
-            })
-            .map(|oid| oid.to_string())
-            .collect();
-        let oids = format!("'{{{}}}'::oid[]", oids.join(","));
+        let oids = oid_array(tables.iter().flat_map(|table| {
+            table
+                .with_partitions()
+                .map(|part| part.oid)
+                .chain(table.ancestors.iter().copied())
+        }));
         // A standby has commit timestamps only if its primary has, and does not count updates.
         let sql = format!(
             "SELECT to_json(facts) FROM (SELECT current_setting('track_commit_timestamp')::boolean \

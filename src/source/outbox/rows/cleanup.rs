@@ -5,8 +5,9 @@ use serde::Deserialize;
 use super::ComparedTable;
 use super::query::column_or_null;
 use crate::common::error::Failure;
-use crate::common::table::{Oid, TableName};
+use crate::common::table::TableName;
 use crate::postgres::{Session, literal, query_sample};
+use crate::source::catalog::oid_array;
 
 /// Whether the cutoff in a schema's `walpost_cleanup` is that of its table with this name. The row names no
 /// table, because every release of `sql/cleanup.sql` cleans only this one.
@@ -42,18 +43,17 @@ impl CleanupSigns {
             format!("(date_part('epoch', now()) - date_part('epoch', {time})) / 86400")
         };
         let cutoffs = TableName::new(&table.state.name.schema, "walpost_cleanup").quoted();
-        let oids: Vec<String> = table.members.keys().map(Oid::to_string).collect();
         let sql = format!(
             "SELECT found > 0 AS has_rows, {} AS oldest_days, coalesce(deleted, 0) AS deleted, \
              coalesce(inserted, 0) AS inserted, to_regclass({}) IS NOT NULL AS is_installed \
              FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
              (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)) \
-             FROM unnest('{{{}}}'::oid[]) o) a (deleted, inserted)",
+             FROM unnest({}) o) a (deleted, inserted)",
             days("oldest"),
             literal(&cutoffs),
             column_or_null(&table.columns.time, "timestamptz"),
             table.source(),
-            oids.join(",")
+            oid_array(table.member_oids())
         );
         let mut signs: Self = query_sample(session, &attempt, &sql).await?.row()?;
         signs.is_installed &= has_cutoff(&table.state.name.table);

@@ -9,6 +9,7 @@ use super::table::ComparedTable;
 use crate::common::table::Oid;
 use crate::common::xid::FullXid;
 use crate::postgres::{identifier, literal};
+use crate::source::catalog::oid_array;
 
 /// The columns that a query for outbox rows returns after the published ones, in this order.
 #[derive(Clone, Copy)]
@@ -245,8 +246,7 @@ fn timestamp(us: i64) -> String {
 }
 
 pub(super) fn in_tables(oids: &[Oid]) -> String {
-    let oids: Vec<String> = oids.iter().map(Oid::to_string).collect();
-    format!("tableoid = ANY ('{{{}}}'::oid[])", oids.join(","))
+    format!("tableoid = ANY ({})", oid_array(oids.iter().copied()))
 }
 
 pub(super) fn column_or_null(column: &Option<String>, sql_type: &str) -> String {

@@ -12,6 +12,7 @@ use crate::common::table::Oid;
 use crate::common::xid::{FullXid, Xid};
 use crate::offset::{ChangeCounts, RowChecksum};
 use crate::postgres::{QueryResult, Session, epoch_microseconds, identifier, literal};
+use crate::source::catalog::oid_array;
 
 /// A range of blocks is wide if `shared_buffers` is less than this many times as large.
 const BUFFERS_PER_RANGE: u64 = 32;
@@ -188,12 +189,11 @@ pub(crate) async fn counted_changes(
     tables: &[Oid],
 ) -> Result<Option<ChangeCounts>, Failure> {
     const ATTEMPT: &str = "read table statistics";
-    let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = format!(
         "SELECT coalesce(sum(pg_stat_get_tuples_updated(o)), 0) AS updates, \
-         coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) AS deletes FROM unnest('{{{}}}'::oid[]) o \
+         coalesce(sum(pg_stat_get_tuples_deleted(o)), 0) AS deletes FROM unnest({}) o \
          HAVING NOT pg_is_in_recovery()",
-        oids.join(",")
+        oid_array(tables.iter().copied())
     );
     session.query(ATTEMPT, &sql).await?.optional_row()
 }
@@ -201,11 +201,10 @@ pub(crate) async fn counted_changes(
 /// The size of these tables at their last vacuum or analysis, without indexes and TOAST. Unlike `pg_relation_size`,
 /// this waits for no lock.
 pub(crate) async fn estimated_bytes(session: &Session, tables: &[Oid]) -> Result<u64, Failure> {
-    let oids: Vec<String> = tables.iter().map(Oid::to_string).collect();
     let sql = format!(
         "SELECT coalesce(sum(greatest(relpages, 0)), 0) * current_setting('block_size')::bigint \
-         FROM pg_class WHERE oid = ANY ('{{{}}}'::oid[])",
-        oids.join(",")
+         FROM pg_class WHERE oid = ANY ({})",
+        oid_array(tables.iter().copied())
     );
     session.row("read the size of the outbox", &sql).await
 }
