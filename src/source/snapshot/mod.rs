@@ -20,6 +20,7 @@ use super::RouteTable;
 use super::catalog::changes::rewritten;
 use super::catalog::{Catalog, Publication, Table};
 use super::row::{Change, Event, Operation, Relation};
+use super::row_access::without_children;
 use crate::common::diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
@@ -30,7 +31,7 @@ use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Cell, Span, Tuple};
 use crate::postgres::{
     BACKEND, BlockingWatch, Connection, Doing, LockTimeout, Purpose, QueryResult, Session,
-    identifier, sqlstate, unexpected_tag,
+    identifier, literal, sqlstate, unexpected_tag,
 };
 use locks::{
     LockOutcome, RELEASE_LOCKS, SAVEPOINT, SnapshotLocks, lock_for_override, lock_with_children,
@@ -203,25 +204,20 @@ impl SnapshotReader {
                 .query(attempt, Doing::Anything, statement)
                 .await?;
         }
-        let import = snapshot_name.map(|name| {
-            format!(
-                "SET TRANSACTION SNAPSHOT {}",
-                crate::postgres::literal(name)
-            )
-        });
         let begin = [
             // Big tables would otherwise be read from wherever another scan is, out of order.
-            "SET synchronize_seqscans = off".to_owned(),
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY".to_owned(),
+            "SET synchronize_seqscans = off",
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY",
         ];
         let attempt = "begin the snapshot";
         let backend = connection.query(attempt, Doing::Anything, BACKEND).await?;
         for statement in begin {
             connection
-                .query(attempt, Doing::Anything, &statement)
+                .query(attempt, Doing::Anything, statement)
                 .await?;
         }
-        if let Some(import) = import {
+        if let Some(name) = snapshot_name {
+            let import = format!("SET TRANSACTION SNAPSHOT {}", literal(name));
             connection
                 .query(attempt, Doing::ImportingSnapshot, &import)
                 .await?;
@@ -810,15 +806,6 @@ pub(super) fn reject_row_security(
         .coded(LogCode::RowSecurityHidesRows))
 }
 
-/// The tables to read, each with its statement.
-pub(super) async fn statements(
-    session: &Session,
-    connector: &SourceConnector,
-) -> Result<Vec<(Table, String)>, Failure> {
-    let (tables, publication) = tables_to_read(session, connector).await?;
-    with_statements(session, connector, tables, &publication).await
-}
-
 /// The tables under the names that the stream will use: of a partitioned table the root if the
 /// publication publishes by root, else its leaves.
 pub(super) async fn tables_to_read(
@@ -874,15 +861,14 @@ pub(super) async fn tables_to_read(
     Ok((found, publication))
 }
 
-/// Each table under its configured name, with the statement that reads what the publication sends of it.
-async fn with_statements(
+/// Each table to read under its configured name, with the statement that reads what the publication sends of it.
+pub(super) async fn statements(
     session: &Session,
     connector: &SourceConnector,
-    tables: Vec<Table>,
-    publication: &Publication,
 ) -> Result<Vec<(Table, String)>, Failure> {
+    let (tables, publication) = tables_to_read(session, connector).await?;
     let filters = Catalog::new(session)
-        .row_filters(publication, &tables)
+        .row_filters(&publication, &tables)
         .await?;
     Ok(tables
         .into_iter()
@@ -890,7 +876,7 @@ async fn with_statements(
             let sql = match select_override(connector, &state) {
                 Some(sql) => sql.trim().trim_end_matches(';').to_owned(),
                 None => {
-                    let all_rows = select(&state, publication);
+                    let all_rows = select(&state, &publication);
                     match filters.get(&state.oid) {
                         Some(filter) => format!("{all_rows} WHERE {filter}"),
                         None => all_rows,
@@ -924,11 +910,10 @@ pub(super) fn select(table: &Table, publication: &Publication) -> String {
     let columns = publication.columns(table);
     let columns: Vec<String> = columns.iter().map(|it| identifier(&it.name)).collect();
     // Tables that inherit from it are read separately, with their own columns.
-    let only = if table.partitioned { "" } else { "ONLY " };
     format!(
-        "SELECT {} FROM {only}{}",
+        "SELECT {} FROM {}",
         columns.join(", "),
-        table.qualified()
+        without_children(table)
     )
 }
 
