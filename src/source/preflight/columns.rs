@@ -281,50 +281,33 @@ fn stored_columns(router: &Router) -> Vec<(String, &str, Need)> {
 
 /// The properties of a router that name a column, and their columns.
 fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
-    let mut wanted = vec![("table.field.event.id", router.id.as_str())];
-    wanted.extend(
-        router
-            .key_column()
-            .map(|key| ("table.field.event.key", key)),
-    );
-    wanted.push(("table.field.event.payload", &router.payload));
-    if !router.route_by.is_empty() {
-        wanted.push(("route.by.field", &router.route_by));
-    }
-    wanted.extend(
-        router
-            .headers_column
-            .as_deref()
-            .map(|column| (HEADERS, column)),
-    );
     let has_envelope = router
         .placements
         .iter()
         .any(|placement| placement.place == Place::Envelope);
-    let optional = [
-        ("table.field.event.timestamp", &router.timestamp),
-        (
-            "table.field.event.schema.version",
-            // Read only where there is an envelope to give the version to.
-            if has_envelope {
-                &router.schema_version
-            } else {
-                &None
-            },
-        ),
-    ];
-    wanted.extend(
-        optional
-            .into_iter()
-            .filter_map(|(name, column)| Some((name, column.as_deref()?))),
-    );
+    // Read only where there is an envelope to give the version to.
+    let schema_version = if has_envelope {
+        router.schema_version.as_deref()
+    } else {
+        None
+    };
+    let route_by = (!router.route_by.is_empty()).then_some(router.route_by.as_str());
+    let mut wanted: Vec<(&'static str, &str)> = [
+        ("table.field.event.id", Some(router.id.as_str())),
+        ("table.field.event.key", router.key_column()),
+        ("table.field.event.payload", Some(router.payload.as_str())),
+        ("route.by.field", route_by),
+        (HEADERS, router.headers_column.as_deref()),
+        ("table.field.event.timestamp", router.timestamp.as_deref()),
+        ("table.field.event.schema.version", schema_version),
+    ]
+    .into_iter()
+    .filter_map(|(property, column)| Some((property, column?)))
+    .collect();
     if !router.ignore_missing {
-        wanted.extend(router.placements.iter().map(|placement| {
-            (
-                "table.fields.additional.placement",
-                placement.column.as_str(),
-            )
-        }));
+        for placement in &router.placements {
+            wanted.push(("table.fields.additional.placement", &placement.column));
+        }
     }
     wanted
 }
