@@ -2,13 +2,12 @@
 //! identity wherever updates or deletes are published.
 
 use super::{Check, Severity};
-use crate::common::diagnostic::{Diagnostic, Step};
+use crate::common::diagnostic::Diagnostic;
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::common::table::Oid;
 use crate::common::text::some_of;
 use crate::config::Autocreate;
-use crate::postgres::identifier;
 use crate::source::catalog::{Publication, Table};
 use crate::source::change_events::publication::{Operations, is_left_out, widening_is_harmless};
 use crate::source::is_change_table;
@@ -233,18 +232,13 @@ impl Check<'_> {
 
     fn unseen_truncates(&mut self, publication: &Publication) {
         if !publication.truncates {
-            let option = Operations::of(publication)
-                .with(Operations::TRUNCATES)
-                .option();
+            let widened = Operations::of(publication).with(Operations::TRUNCATES);
             let advice = Diagnostic::new(format!(
                 "publication \"{}\" does not publish truncates, so walpost cannot notice that a TRUNCATE \
                  leaves rows in a topic",
                 publication.name,
             ))
-            .step(Step::sql(
-                "Publish them as the publication's owner",
-                format!("ALTER PUBLICATION {} SET ({option})", identifier(&publication.name)),
-            ));
+            .step(widened.step(publication));
             self.truncate_advice = Some(advice);
         }
     }
