@@ -30,9 +30,7 @@ impl HolderSettings {
         let locks: Vec<String> = session
             .rows("read the settings of the slot's holder", &sql)
             .await?;
-        Ok(Self {
-            locks: locks.into_iter().collect(),
-        })
+        Ok(Self { locks })
     }
 
     pub(crate) fn is_known(&self) -> bool {

@@ -166,10 +166,7 @@ impl TransactionState {
     /// The start of the open transaction, unless an earlier run delivered it.
     pub(super) fn start_boundary(&self, lsn: u64) -> Option<Boundary> {
         let commit = self.current()?;
-        let resumed = self
-            .partial
-            .is_some_and(|partial| partial.xid == Some(commit.xid));
-        (!resumed).then_some(Boundary {
+        self.delivered_part().is_none().then_some(Boundary {
             is_end: false,
             lsn,
             commit,
@@ -231,12 +228,8 @@ impl TransactionState {
                 open.commit.xid
             )));
         };
-        if self
-            .partial
-            .is_some_and(|partial| partial.xid == Some(open.commit.xid))
-        {
-            self.partial = None;
-        }
+        self.partial
+            .take_if(|partial| partial.xid == Some(open.commit.xid));
         Ok(ResumePoint::after_commit(end, open.commit))
     }
 }

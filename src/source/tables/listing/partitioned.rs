@@ -45,11 +45,7 @@ impl PartitionedTable {
     ) -> Result<Vec<Self>, Failure> {
         let leaves = selected.iter().filter(|it| !it.partitioned);
         let unselected = BTreeSet::from_iter(leaves.filter_map(|it| it.ancestors.last().copied()));
-        let unselected = if unselected.is_empty() {
-            Vec::new()
-        } else {
-            catalog.tables(&Vec::from_iter(unselected)).await?
-        };
+        let unselected = catalog.tables(&Vec::from_iter(unselected)).await?;
         let roots = selected.iter().chain(&unselected);
         let roots = roots.filter(|it| it.partitioned && !publication.sends(it));
         Ok(roots.map(|root| Self::of(root, publication)).collect())
