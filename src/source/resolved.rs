@@ -17,7 +17,7 @@ use crate::offset::{Own, Ownership};
 use crate::postgres::Session;
 use crate::postgres::row::Column;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct ResolvedTable {
     pub(crate) facts: TableFacts,
     /// For each column of the relation.
@@ -165,14 +165,8 @@ impl ResolvedTable {
         Self {
             facts,
             rules: names.rules(connector, relation),
-            unsent: Vec::new(),
-            catalog_columns: Vec::new(),
-            numbered_columns: Vec::new(),
             rule_names: names.names.clone(),
-            is_key_unknown: false,
-            loose_key: None,
-            is_partitioned: false,
-            published_updates: None,
+            ..Self::default()
         }
     }
 

@@ -39,7 +39,7 @@ impl Relation {
 }
 
 /// What the stream does not say of a table, read from the catalog when its relation arrives.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct TableFacts {
     /// Facts of each column of the relation, in the relation's order. A column that the catalog no
     /// longer has (dropped or renamed since) is nullable without a default.

@@ -104,7 +104,7 @@ pub(super) struct Rows {
 }
 
 /// One chunk, from the request to its publication.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Window {
     /// The positions of the key columns.
     key: Vec<usize>,
@@ -120,10 +120,7 @@ impl Window {
     pub(crate) fn open(key: Vec<usize>) -> Self {
         Self {
             key,
-            early: Vec::new(),
-            rows: None,
-            bytes: 0,
-            is_spoiled: false,
+            ..Self::default()
         }
     }
 

@@ -19,6 +19,7 @@ use crate::postgres::row::{Cell, OwnedTuple};
 /// Stands for some values of a row. With a full replica identity, a key is as large as its row.
 type Digest = [u64; 2];
 
+#[derive(Default)]
 pub(super) struct Merger {
     /// By the number of the layout.
     shapes: Vec<Shape>,
@@ -71,11 +72,7 @@ impl Merger {
     pub(super) fn new(shapes: Vec<Shape>) -> Self {
         Self {
             shapes,
-            updated_keys: HashSet::default(),
-            last_shapes: FastMap::default(),
-            inserted: InsertedRows::default(),
-            without_payload: FastMap::default(),
-            absorbed: Vec::new(),
+            ..Self::default()
         }
     }
 
