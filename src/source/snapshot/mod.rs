@@ -12,7 +12,6 @@ pub(super) mod slot_rows;
 mod sorted_reads;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -730,15 +729,6 @@ impl RunningRead {
 /// cannot be read or compared. If the cause is another, they report it.
 fn may_be_due_to_sort(failure: &Failure) -> bool {
     sqlstate(failure).is_some_and(|code| matches!(code.get(..2), Some("0A" | "42" | "53" | "54")))
-}
-
-impl fmt::Debug for SnapshotReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotReader")
-            .field("at", &self.at)
-            .field("progress", &self.progress)
-            .finish_non_exhaustive()
-    }
 }
 
 /// Checks that a snapshot would see every row.
