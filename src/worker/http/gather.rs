@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::http::{HeaderMap, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -39,14 +38,13 @@ pub(super) fn selected(mut statuses: Vec<Status>, query: &str) -> Vec<Status> {
 }
 
 /// Pairs each of `statuses` with the connector's statistics, which are fetched from the worker that
-/// runs it. `login` is the client's `Authorization` header.
+/// runs it.
 pub(super) async fn see(
     herder: &Herder,
     statuses: Vec<Status>,
     peers: &Peers,
-    login: Option<HeaderValue>,
 ) -> Vec<ObservedConnector> {
-    see_with_edits(herder, statuses, peers, login, Vec::new())
+    see_with_edits(herder, statuses, peers, Vec::new())
         .await
         .connectors
 }
@@ -56,11 +54,9 @@ pub(super) async fn connector_figures(
     herder: &Herder,
     peers: &Peers,
     name: &str,
-    headers: &HeaderMap,
 ) -> Result<ConnectorStatus, Refusal> {
     let status = herder.status_or_starting(name)?;
-    let login = headers.get(header::AUTHORIZATION).cloned();
-    let mut seen = see(herder, vec![status], peers, login).await;
+    let mut seen = see(herder, vec![status], peers).await;
     seen.remove(0).figures.map_err(Refusal::Failed)
 }
 
@@ -75,7 +71,6 @@ pub(super) async fn see_with_edits(
     herder: &Herder,
     statuses: Vec<Status>,
     peers: &Peers,
-    login: Option<HeaderValue>,
     mut edited_files: Vec<EditedFile>,
 ) -> Gathered {
     let own = figures::own(herder.observability());
@@ -89,7 +84,7 @@ pub(super) async fn see_with_edits(
     });
     for worker in workers {
         if worker != herder.worker_id() {
-            asked.spawn(ask(peers.clone(), worker, login.clone()));
+            asked.spawn(ask(peers.clone(), worker));
         }
     }
     let mut answers = asked.join_all().await;
@@ -217,8 +212,8 @@ struct PeerEdits {
     edited_files: Vec<EditedFile>,
 }
 
-async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> PeerAnswer {
-    let status = peers.status(&worker, login).await;
+async fn ask(peers: Peers, worker: String) -> PeerAnswer {
+    let status = peers.status(&worker).await;
     let edits = status
         .as_ref()
         .ok()

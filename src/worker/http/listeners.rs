@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::peers::Peers;
+use super::peers::PeerTls;
 use super::router;
 use super::startup::ConnectionDeadline;
 use super::tls::{self, ListenerTls};
@@ -49,7 +49,7 @@ pub(crate) struct Listeners {
     worker_id: String,
     writers: Writers,
     login: Option<Login>,
-    peers: Peers,
+    peer_tls: PeerTls,
 }
 
 /// The listener that accepted a request.
@@ -89,9 +89,7 @@ impl Listeners {
             worker_id: worker_id(worker, first),
             writers: worker.writers,
             login: worker.login.clone(),
-            peers: Peers {
-                tls: tls.filter(|_| advertises_tls(worker)),
-            },
+            peer_tls: PeerTls(tls.filter(|_| advertises_tls(worker))),
         })
     }
 
@@ -119,7 +117,7 @@ impl Listeners {
         if self.sockets.is_empty() {
             return Ok(());
         }
-        let router = router(herder, self.writers, self.login).layer(Extension(self.peers));
+        let router = router(herder, self.writers, self.login).layer(Extension(self.peer_tls));
         let (started, outcome) = oneshot::channel();
         std::thread::Builder::new()
             .name("walpost-http".to_owned())

@@ -2,7 +2,7 @@
 //! extend Connect's REST API.
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
@@ -25,11 +25,10 @@ pub(super) fn routes() -> Router<Herder> {
 /// Lists the missing events that the last verification has found, without querying the database.
 async fn list(
     State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
+    peers: Peers,
     PathParams(name): PathParams<String>,
-    headers: HeaderMap,
 ) -> Answer<Value> {
-    let figures = connector_figures(&herder, &peers, &name, &headers).await?;
+    let figures = connector_figures(&herder, &peers, &name).await?;
     let found = figures.source.verification.unwrap_or_default();
     Ok(Json(
         json!({ "missing": found.missing_events, "events": found.missing_ids }),

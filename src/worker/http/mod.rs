@@ -26,7 +26,7 @@ use axum::extract::{RawQuery, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Extension, Json, Router, middleware};
+use axum::{Json, Router, middleware};
 
 pub(crate) use listeners::Listeners;
 pub(crate) use probe::probe;
@@ -99,12 +99,7 @@ async fn ready(State(observability): State<Observability>) -> Response {
 
 /// Handles `GET /status`: the details of this process's connectors, and a health summary of the
 /// connectors of all workers.
-async fn status(
-    State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
-    RawQuery(query): RawQuery,
-    headers: HeaderMap,
-) -> Response {
+async fn status(State(herder): State<Herder>, peers: Peers, RawQuery(query): RawQuery) -> Response {
     #[derive(serde::Serialize)]
     struct WithVerdict {
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,10 +127,8 @@ async fn status(
             } else {
                 herder.last_kafka_away()
             };
-            let login = headers.get(header::AUTHORIZATION).cloned();
             let seen =
-                gather::see_with_edits(&herder, statuses, &peers, login, edited_files.clone())
-                    .await;
+                gather::see_with_edits(&herder, statuses, &peers, edited_files.clone()).await;
             Some(
                 Verdict::new(Ok(&seen.connectors), outage)
                     .with_config_loss(herder.config_loss())

@@ -7,6 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
+use axum::extract::FromRequestParts;
+use axum::extract::rejection::ExtensionRejection;
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Request, StatusCode, header};
 use bytes::Bytes;
@@ -27,13 +31,29 @@ const POST_TIMEOUT: Duration = Duration::from_millis(8_500);
 /// connectors.
 const MAX_STATUS_BYTES: usize = 64 << 20;
 
+/// The TLS stores for requests to other workers; `None` unless this worker advertises an
+/// `https://` listener.
+#[derive(Debug, Clone)]
+pub(super) struct PeerTls(pub(super) Option<Arc<ListenerTls>>);
+
 /// An HTTP client for the cluster's other workers, which are assumed to advertise the same URL
 /// scheme as this worker.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct Peers {
-    /// The TLS stores for requests to other workers; `None` unless this worker advertises an
-    /// `https://` listener.
-    pub(super) tls: Option<Arc<ListenerTls>>,
+    tls: Option<Arc<ListenerTls>>,
+    /// The `Authorization` header of the request that is being answered.
+    authorization: Option<HeaderValue>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Peers {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Self::Rejection> {
+        let Extension(PeerTls(tls)) =
+            Extension::<PeerTls>::from_request_parts(parts, state).await?;
+        let authorization = parts.headers.get(header::AUTHORIZATION).cloned();
+        Ok(Self { tls, authorization })
+    }
 }
 
 /// Why a request to another worker has failed. Each message completes a sentence that starts with
@@ -58,15 +78,8 @@ pub(super) enum PeerError {
 
 impl Peers {
     /// The body of `GET /status` at `address`.
-    pub(super) async fn status(
-        &self,
-        address: &str,
-        authorization: Option<HeaderValue>,
-    ) -> Result<Bytes, PeerError> {
-        match self
-            .ask(address, ("status?scope=worker", None), authorization)
-            .await?
-        {
+    pub(super) async fn status(&self, address: &str) -> Result<Bytes, PeerError> {
+        match self.ask(address, "status?scope=worker", None).await? {
             (StatusCode::OK, body) => Ok(body),
             (StatusCode::NOT_FOUND, _) => Err(PeerError::Foreign),
             _ => Err(PeerError::Unreachable),
@@ -79,28 +92,24 @@ impl Peers {
         address: &str,
         path: &str,
         json: Bytes,
-        authorization: Option<HeaderValue>,
     ) -> Result<(StatusCode, Bytes), PeerError> {
-        self.ask(address, (path, Some(json)), authorization).await
+        self.ask(address, path, Some(json)).await
     }
 
     async fn ask(
         &self,
         address: &str,
-        request: (&str, Option<Bytes>),
-        authorization: Option<HeaderValue>,
+        path: &str,
+        json: Option<Bytes>,
     ) -> Result<(StatusCode, Bytes), PeerError> {
-        let response = self
-            .send(address, request, authorization)
-            .await
-            .map_err(|error| {
-                tracing::debug!(%error, address, "send a request to another worker");
-                if error.is_about_access() {
-                    PeerError::Unverified
-                } else {
-                    PeerError::Unreachable
-                }
-            })?;
+        let response = self.send(address, path, json).await.map_err(|error| {
+            tracing::debug!(%error, address, "send a request to another worker");
+            if error.is_about_access() {
+                PeerError::Unverified
+            } else {
+                PeerError::Unreachable
+            }
+        })?;
         match response.status() {
             StatusCode::UNAUTHORIZED => Err(PeerError::Unauthorized),
             status => Ok((status, response.into_body())),
@@ -112,8 +121,8 @@ impl Peers {
     async fn send(
         &self,
         address: &str,
-        (path, json): (&str, Option<Bytes>),
-        authorization: Option<HeaderValue>,
+        path: &str,
+        json: Option<Bytes>,
     ) -> Result<hyper::Response<Bytes>, Failure> {
         let invalid = || Failure::config("invalid worker id");
         // Rejects an id that brings a path of its own.
@@ -137,7 +146,7 @@ impl Peers {
                 .method("POST")
                 .header(header::CONTENT_TYPE, "application/json");
         }
-        if let Some(authorization) = authorization.filter(|_| verified) {
+        if verified && let Some(authorization) = self.authorization.clone() {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         client

@@ -3,10 +3,10 @@
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Extension, Json, RequestPartsExt as _, Router};
+use axum::{Json, RequestPartsExt as _, Router};
 use serde_json::value::RawValue;
 
 use super::connect::{Answer, PathParams, Query, encoded};
@@ -67,11 +67,10 @@ impl Selection<Box<RawValue>> {
 
 async fn list(
     State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
+    peers: Peers,
     PathParams(name): PathParams<String>,
-    headers: HeaderMap,
 ) -> Answer<Listing> {
-    let figures = connector_figures(&herder, &peers, &name, &headers).await?;
+    let figures = connector_figures(&herder, &peers, &name).await?;
     let has_withheld_table = figures.concerns.iter().any(|it| {
         matches!(
             it.kind,
@@ -243,7 +242,6 @@ struct Call {
     peers: Peers,
     name: String,
     may_forward: bool,
-    login: Option<HeaderValue>,
     requester: String,
 }
 
@@ -251,14 +249,13 @@ impl FromRequestParts<Herder> for Call {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, herder: &Herder) -> Result<Self, Response> {
-        let (Extension(peers), PathParams(name), query, user): (_, _, Query, _) =
+        let (peers, PathParams(name), query, user): (Peers, _, Query, _) =
             parts.extract_with_state(herder).await?;
         Ok(Self {
             herder: herder.clone(),
             peers,
             name,
             may_forward: !query.has_value("forward", "false"),
-            login: parts.headers.get(header::AUTHORIZATION).cloned(),
             requester: requester(user),
         })
     }
@@ -275,7 +272,7 @@ impl Call {
         let path = format!("connectors/{}/{route}?forward=false", encoded(&self.name));
         let (code, body) = self
             .peers
-            .post(&worker, &path, body.0, self.login.clone())
+            .post(&worker, &path, body.0)
             .await
             .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
         // A loopback client's write access does not extend to another worker's listener.

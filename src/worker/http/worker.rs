@@ -39,11 +39,11 @@ pub(super) fn routes(with_admin: bool) -> Router<Herder> {
 async fn root(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Extension(peers): Extension<Peers>,
+    peers: Peers,
     headers: HeaderMap,
 ) -> Response {
     if page::is_wanted(&headers) {
-        return page::whole(&herder, may, peers, &headers).await;
+        return page::whole(&herder, may, peers).await;
     }
     let answer = Json(json!({
         "version": VERSION,

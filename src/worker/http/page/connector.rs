@@ -5,7 +5,7 @@ use std::time::Duration;
 use askama::Template;
 use axum::Extension;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -141,9 +141,8 @@ struct Fold {
 pub(super) async fn page(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Extension(peers): Extension<Peers>,
+    peers: Peers,
     PathParams(name): PathParams<String>,
-    headers: HeaderMap,
 ) -> Response {
     let status = herder.status_or_starting(&name);
     let (status, definition) = match status.and_then(|it| Ok((it, herder.definition_of(&name)?))) {
@@ -151,7 +150,7 @@ pub(super) async fn page(
         Err(refusal) => return absent(&refusal),
     };
     let (fleet, connector) = tokio::join!(
-        Fleet::see(&herder, TWO_UP, Ok(vec![status]), may, peers, &headers),
+        Fleet::see(&herder, TWO_UP, Ok(vec![status]), may, peers),
         resolve(herder.clone(), name)
     );
     // There is one row, because one status was passed.

@@ -17,7 +17,7 @@ mod view;
 
 use askama::Template;
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
@@ -75,15 +75,10 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
 }
 
 /// Renders the complete overview page of the web UI.
-pub(super) async fn whole(
-    herder: &Herder,
-    may: MayWrite,
-    peers: Peers,
-    headers: &HeaderMap,
-) -> Response {
+pub(super) async fn whole(herder: &Herder, may: MayWrite, peers: Peers) -> Response {
     html(&Page {
         root: "",
-        fleet: Fleet::see(herder, "", statuses(herder), may, peers, headers).await,
+        fleet: Fleet::see(herder, "", statuses(herder), may, peers).await,
     })
 }
 
@@ -92,10 +87,9 @@ pub(super) async fn whole(
 async fn fleet(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Extension(peers): Extension<Peers>,
-    headers: HeaderMap,
+    peers: Peers,
 ) -> Response {
-    html(&Fleet::see(&herder, "", statuses(&herder), may, peers, &headers).await)
+    html(&Fleet::see(&herder, "", statuses(&herder), may, peers).await)
 }
 
 async fn manual_file(PathParams(name): PathParams<String>) -> Response {
@@ -194,11 +188,9 @@ impl Fleet {
         statuses: Result<Vec<Status>, Refusal>,
         MayWrite(may_write): MayWrite,
         peers: Peers,
-        headers: &HeaderMap,
     ) -> Self {
-        let login = headers.get(header::AUTHORIZATION).cloned();
         let (verdict, seen) = match statuses {
-            Ok(statuses) => judge(herder, statuses, &peers, login).await,
+            Ok(statuses) => judge(herder, statuses, &peers).await,
             Err(refusal) => {
                 let verdict = Verdict::new(Err(&refusal), None);
                 (
@@ -235,11 +227,10 @@ async fn judge(
     herder: &Herder,
     shown: Vec<Status>,
     peers: &Peers,
-    login: Option<HeaderValue>,
 ) -> (Verdict, Vec<ObservedConnector>) {
     let own_edits = herder.edited_files().await;
     let (gathered, outage) = tokio::join!(
-        see_with_edits(herder, shown, peers, login.clone(), own_edits),
+        see_with_edits(herder, shown, peers, own_edits),
         probe_kafka(herder)
     );
     let seen = gathered.connectors;
@@ -251,7 +242,7 @@ async fn judge(
         && let Ok(all) = statuses(herder)
         && all.len() > 1
     {
-        let all = see(herder, all, peers, login).await;
+        let all = see(herder, all, peers).await;
         verdict.share_causes_with(Verdict::new(Ok(&all), outage), &only.status.name);
     }
     (verdict.with_config_loss(herder.config_loss()), seen)

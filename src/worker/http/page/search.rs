@@ -4,9 +4,8 @@
 //! echoed.
 
 use askama::Template;
-use axum::Extension;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use rdkafka::Message as _;
 use serde::Deserialize;
@@ -72,9 +71,8 @@ struct Stage {
 
 pub(super) async fn find(
     State(herder): State<Herder>,
-    Extension(peers): Extension<Peers>,
+    peers: Peers,
     PathParams(name): PathParams<String>,
-    headers: HeaderMap,
     body: Body,
 ) -> Response {
     let query = match serde_json::from_slice(&body.0) {
@@ -97,8 +95,7 @@ pub(super) async fn find(
                 .iter()
                 .filter_map(|connector| herder.status_or_starting(connector.name()).ok())
                 .collect();
-            let login = headers.get(header::AUTHORIZATION).cloned();
-            let seen = see(&herder, statuses, &peers, login).await;
+            let seen = see(&herder, statuses, &peers).await;
             let conditions = Verdict::new(Ok(&seen), None).conditions();
             html(&Answer::new(found, &query, &conditions))
         }
