@@ -322,9 +322,8 @@ fn awaits_operator(class: Class, code: LogCode, has_run: bool) -> bool {
 /// Owns one connector's thread: executes lifecycle commands in order, and records how the thread
 /// ends.
 struct Supervisor {
+    fleet: Fleet,
     assignment: Assignment,
-    members: Arc<Mutex<Vec<Member>>>,
-    observability: Observability,
     telemetry: Telemetry,
     requests: SourceRequests,
     memory: SourceMemory,
@@ -332,14 +331,9 @@ struct Supervisor {
     dlq_monitor: Option<Monitor>,
     /// Measures the slot of a failed source, or the lag of a failed sink, until its next start.
     failure_monitor: Option<DropGuard>,
-    keeps_running: bool,
-    /// Cancelled when the process shuts down.
-    stop: CancellationToken,
     paused: watch::Sender<bool>,
     state: watch::Sender<RunState>,
-    changed: watch::Sender<()>,
     thread: Option<ConnectorThread>,
-    slot_permits: SlotPermits,
 }
 
 /// The handle for stopping a connector's thread and receiving its result.
@@ -356,19 +350,14 @@ impl Supervisor {
         let mut supervisor = Self {
             dlq_monitor: assignment.monitor_dlq(&telemetry, &memory, &requests),
             failure_monitor: None,
-            keeps_running: fleet.keeps_running,
             telemetry,
             requests,
             memory,
             assignment,
-            members: Arc::clone(&fleet.members),
-            observability: fleet.observability.clone(),
-            stop: fleet.stop.clone(),
+            fleet: fleet.clone(),
             paused: watch::Sender::new(paused),
             state: watch::Sender::new(RunState::Running),
-            changed: fleet.changed.clone(),
             thread: None,
-            slot_permits: fleet.slot_permits.clone(),
         };
         supervisor.start();
         supervisor
@@ -377,31 +366,31 @@ impl Supervisor {
     async fn run(mut self, mut receiver: mpsc::Receiver<(LifecycleCommand, oneshot::Sender<()>)>) {
         loop {
             tokio::select! {
-                            command = receiver.recv() => {
-                                let Some((command, done)) = command else { return };
-                                let last = matches!(command, LifecycleCommand::Remove);
-                                self.execute(command).await;
-                                // The caller may have stopped waiting.
-                                let _ = done.send(());
-                                if last {
-                                    return;
-                                }
-                            }
-                            outcome = ended(&mut self.thread) => {
-                                self.thread = None;
-                                if let Err(failure) = &outcome {
-                                    self.on_failure(failure);
-                                }
-                                self.set_state(match outcome {
-                                    Ok(()) => RunState::Finished,
-                                    Err(failure) => RunState::Failed {
-                                        class: failure.class(),
-            code: failure.code(),
-                                        error: failure.to_string(),
-                                    },
-                                });
-                            }
-                        }
+                command = receiver.recv() => {
+                    let Some((command, done)) = command else { return };
+                    let last = matches!(command, LifecycleCommand::Remove);
+                    self.execute(command).await;
+                    // The caller may have stopped waiting.
+                    let _ = done.send(());
+                    if last {
+                        return;
+                    }
+                }
+                outcome = ended(&mut self.thread) => {
+                    self.thread = None;
+                    if let Err(failure) = &outcome {
+                        self.on_failure(failure);
+                    }
+                    self.set_state(match outcome {
+                        Ok(()) => RunState::Finished,
+                        Err(failure) => RunState::Failed {
+                            class: failure.class(),
+                            code: failure.code(),
+                            error: failure.to_string(),
+                        },
+                    });
+                }
+            }
         }
     }
 
@@ -432,8 +421,8 @@ impl Supervisor {
             }
             LifecycleCommand::Replace(assignment) => {
                 self.stop_thread().await;
-                self.observability.forget(&self.telemetry);
-                self.telemetry = assignment.report_to(&self.observability);
+                self.fleet.observability.forget(&self.telemetry);
+                self.telemetry = assignment.report_to(&self.fleet.observability);
                 self.memory = SourceMemory::new(&self.telemetry);
                 self.dlq_monitor =
                     assignment.monitor_dlq(&self.telemetry, &self.memory, &self.requests);
@@ -445,38 +434,40 @@ impl Supervisor {
             }
             LifecycleCommand::Remove => {
                 self.stop_thread().await;
-                self.observability.forget(&self.telemetry);
+                self.fleet.observability.forget(&self.telemetry);
                 self.leave_fleet();
             }
         }
     }
 
     fn on_failure(&mut self, failure: &Failure) {
-        if self.stop.is_cancelled() {
+        if self.fleet.stop.is_cancelled() {
             return;
         }
         let assignment = &self.assignment;
         let name = assignment.connector.name();
         let _span = assignment.span().entered();
         // A thread that has panicked would otherwise remain streaming and ready in the status.
-        if self.observability.failure(name).is_none() {
+        if self.fleet.observability.failure(name).is_none() {
             self.telemetry
                 .failed(failure.code(), failure.class(), failure.diagnostic());
         }
-        let has_run = self.observability.has_run(name);
-        if self.keeps_running && awaits_operator(failure.class(), failure.code(), has_run) {
+        let has_run = self.fleet.observability.has_run(name);
+        if self.fleet.keeps_running && awaits_operator(failure.class(), failure.code(), has_run) {
             info!(
                 "the process keeps running (--keep-running); the connector stays failed until you \
                  restart it or the process"
             );
         }
         let monitor = match &assignment.connector {
-            Connector::Source(source) if self.keeps_running => publish::monitor_failed_source(
-                &assignment.worker,
-                source,
-                &assignment.definition,
-                &self.telemetry,
-            ),
+            Connector::Source(source) if self.fleet.keeps_running => {
+                publish::monitor_failed_source(
+                    &assignment.worker,
+                    source,
+                    &assignment.definition,
+                    &self.telemetry,
+                )
+            }
             Connector::Sink(sink) => {
                 sink::monitor_failed_sink(sink, &assignment.definition, &self.telemetry)
             }
@@ -492,12 +483,12 @@ impl Supervisor {
         // The slot may have been dropped since the last run.
         self.telemetry.set_capturing(false);
         self.telemetry.begin_run();
-        let stop = self.stop.child_token();
+        let stop = self.fleet.stop.child_token();
         let control = Control::new(
             stop.clone(),
             self.paused.subscribe(),
-            self.slot_permits.clone(),
-            self.keeps_running,
+            self.fleet.slot_permits.clone(),
+            self.fleet.keeps_running,
         );
         let (sender, ended) = oneshot::channel();
         let assignment = self.assignment.clone();
@@ -537,10 +528,11 @@ impl Supervisor {
     /// so, because it may be cancelled, and [`Fleet::finished`] would then wait forever.
     fn leave_fleet(&self) {
         let name = self.assignment.connector.name();
-        let mut members = self.members.lock();
-        members.retain(|member| member.name != name);
-        drop(members);
-        self.changed.send_replace(());
+        self.fleet
+            .members
+            .lock()
+            .retain(|member| member.name != name);
+        self.fleet.changed.send_replace(());
     }
 
     fn set_running_or_paused(&self) {
@@ -553,7 +545,7 @@ impl Supervisor {
 
     fn set_state(&self, state: RunState) {
         self.state.send_replace(state);
-        self.changed.send_replace(());
+        self.fleet.changed.send_replace(());
     }
 }
 
