@@ -18,6 +18,7 @@ use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, error};
 use crate::common::redact::redact;
 pub(crate) use crate::common::state::RunState;
+use crate::common::state::Target;
 use crate::config::{Config, Connector, Definition, Worker};
 use crate::observability::{Observability, Servers, SlotRole, Telemetry};
 use crate::publish::requests::{Clearance, SourceRequests, StreamCall};
@@ -39,9 +40,7 @@ pub(crate) struct Assignment {
 /// A request to change the run state or the configuration of one connector.
 #[derive(Debug)]
 enum LifecycleCommand {
-    Pause,
-    Resume,
-    Stop,
+    Direct(Target),
     Restart,
     Replace(Box<Assignment>),
     Remove,
@@ -179,24 +178,15 @@ impl Fleet {
         &self.observability
     }
 
-    /// Pauses a connector, which keeps its slot or partitions. A stopped connector starts in the
-    /// paused state.
+    /// Resumes, pauses or stops a connector. A paused connector keeps its slot or partitions. A stop is
+    /// graceful, and waits for the thread to finish. The other targets start a stopped connector, but
+    /// a failed one needs a restart instead.
     ///
     /// # Errors
     /// The fleet has no connector called `name`.
-    pub(crate) async fn pause(&self, name: &str) -> Result<(), Failure> {
-        self.send_command(name, LifecycleCommand::Pause).await
-    }
-
-    /// Resumes a paused connector, or starts a stopped one. A failed connector needs a restart
-    /// instead.
-    pub(crate) async fn resume(&self, name: &str) -> Result<(), Failure> {
-        self.send_command(name, LifecycleCommand::Resume).await
-    }
-
-    /// Stops a connector gracefully, and waits for its thread to finish.
-    pub(crate) async fn stop(&self, name: &str) -> Result<(), Failure> {
-        self.send_command(name, LifecycleCommand::Stop).await
+    pub(crate) async fn direct(&self, name: &str, target: Target) -> Result<(), Failure> {
+        self.send_command(name, LifecycleCommand::Direct(target))
+            .await
     }
 
     /// Stops a connector gracefully and starts it again, which dismisses the losses in a sink's
@@ -397,18 +387,17 @@ impl Supervisor {
     async fn execute(&mut self, command: LifecycleCommand) {
         let stopped = *self.state.borrow() == RunState::Stopped;
         match command {
-            LifecycleCommand::Pause | LifecycleCommand::Resume => {
-                self.paused
-                    .send_replace(matches!(command, LifecycleCommand::Pause));
+            LifecycleCommand::Direct(Target::Stopped) => {
+                self.stop_thread().await;
+                self.set_state(RunState::Stopped);
+            }
+            LifecycleCommand::Direct(target) => {
+                self.paused.send_replace(target == Target::Paused);
                 if stopped {
                     self.start();
                 } else if self.thread.is_some() {
                     self.set_running_or_paused();
                 }
-            }
-            LifecycleCommand::Stop => {
-                self.stop_thread().await;
-                self.set_state(RunState::Stopped);
             }
             LifecycleCommand::Restart => {
                 self.stop_thread().await;

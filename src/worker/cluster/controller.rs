@@ -170,11 +170,7 @@ impl ConnectorController {
             self.start(assignment, state.is_some(), paused).await;
         }
         // A concurrent stop takes precedence.
-        let _ = if paused {
-            self.fleet.pause(name).await
-        } else {
-            self.fleet.resume(name).await
-        };
+        let _ = self.fleet.direct(name, now.target).await;
         Ok(Verdict::Taken)
     }
 

@@ -439,13 +439,7 @@ impl Herder {
         match &self.store {
             ConfigStore::Files(_) => {
                 let fleet = self.fleet.clone();
-                let moved = async move {
-                    match target {
-                        Target::Running => fleet.resume(&name).await,
-                        Target::Paused => fleet.pause(&name).await,
-                        Target::Stopped => fleet.stop(&name).await,
-                    }
-                };
+                let moved = async move { fleet.direct(&name, target).await };
                 run_detached(reported(action, result, moved))
                     .await
                     .map(drop)
