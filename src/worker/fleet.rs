@@ -20,7 +20,7 @@ use crate::common::redact::redact;
 pub(crate) use crate::common::state::RunState;
 use crate::common::state::Target;
 use crate::config::{Config, Connector, Definition, Worker};
-use crate::observability::{Observability, Servers, SlotRole, Telemetry};
+use crate::observability::{Observability, Servers, Telemetry};
 use crate::publish::requests::{Clearance, SourceRequests, StreamCall};
 use crate::publish::{self, SourceMemory};
 use crate::reconcile::schedule;
@@ -125,8 +125,7 @@ impl Fleet {
 
     /// The state of the connector called `name`, if there is one.
     pub(crate) fn state(&self, name: &str) -> Option<RunState> {
-        let members = self.members();
-        let member = members.iter().find(|member| member.name == name)?;
+        let member = self.member(name)?;
         Some(member.state.borrow().clone())
     }
 
@@ -135,17 +134,6 @@ impl Fleet {
     pub(crate) fn is_starting(&self, name: &str) -> bool {
         let has_thread = self.state(name).is_some_and(|state| state.has_thread());
         has_thread && self.observability.awaits_slot(name)
-    }
-
-    /// The topics to which connector `name` has written since it was added or last reconfigured.
-    pub(crate) fn topics(&self, name: &str) -> Vec<String> {
-        self.observability.topics(name)
-    }
-
-    /// Whether connector `name` is active or a standby in this process; `None` if the name is
-    /// unknown.
-    pub(crate) fn role(&self, name: &str) -> Option<SlotRole> {
-        self.observability.role(name)
     }
 
     /// Returns the channel for requests to the stream of connector `name`, or `None` unless this

@@ -30,10 +30,11 @@ pub(crate) use crate::common::state::Target;
 pub(crate) use config_loss::CONFIG_LOSS_REMEDY;
 pub(crate) use configs::{Configs, Entry, task};
 pub(crate) use states::{PublishedStatus, States, StatusRecord};
+pub(crate) use taken::refusal;
 
 use crate::common::error::{Class, Failure};
 use crate::common::log::{LogCode, warn};
-use crate::config::{Config, Definition, OffsetStorage, Properties};
+use crate::config::{Config, OffsetStorage, Properties};
 use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, StorageKind};
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::worker::fleet::Fleet;
@@ -334,12 +335,6 @@ impl Cluster {
         );
         self.write_statuses(&records).await?;
         self.forget_topics(name).await
-    }
-
-    /// Returns why walpost leaves a connector to Java workers, or `None` if walpost supports the
-    /// connector.
-    pub(crate) fn refusal(definition: &Definition) -> Option<String> {
-        taken::refusal(definition)
     }
 
     /// Whether walpost runs a connector, and so writes its task records. For a source without an

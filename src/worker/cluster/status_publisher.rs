@@ -177,7 +177,7 @@ impl StatusPublisher {
                 updates.connectors.push(name.clone());
             }
             if publication.status.holds_slot {
-                let used = self.fleet.topics(&name).into_iter();
+                let used = self.fleet.observability().topics(&name).into_iter();
                 let new = used.filter(|topic| !known.topics.contains(topic));
                 updates.states.extend(
                     new.map(|topic| used_topic_record(&name, &topic, Some(wall_clock_ms()))),
@@ -225,7 +225,7 @@ impl StatusPublisher {
                 status.task = Some((ConnectorState::Unassigned, None));
             }
             (Verdict::Taken, Some(_)) => {
-                let role = self.fleet.role(name);
+                let role = self.fleet.observability().role(name);
                 // A standby is not authoritative. It still reports a task, because the slot's
                 // holder may not publish any status.
                 status.holds_slot = role == Some(SlotRole::Active) && target == Target::Running;

@@ -126,8 +126,12 @@ impl Herder {
     /// Creates the herder of a distributed worker, which rejects requests for connectors until
     /// [`Herder::take_over`] is called.
     pub(crate) fn for_cluster(fleet: Fleet, worker_id: &str, config: Config) -> Self {
-        let store = ConfigStore::Topics(Arc::new(ClusterTopics::new(worker_id.into())));
-        Self::new(fleet, worker_id, config, store)
+        Self::new(
+            fleet,
+            worker_id,
+            config,
+            ConfigStore::Topics(Arc::default()),
+        )
     }
 
     fn new(fleet: Fleet, worker_id: &str, config: Config, store: ConfigStore) -> Self {
@@ -166,10 +170,9 @@ impl Herder {
     /// The log code for a connector that has failed here without reporting it, because it was never
     /// started or its thread has panicked.
     pub(crate) fn failure_code(&self, name: &str) -> Option<LogCode> {
-        match (self.fleet.state(name), &self.store) {
-            (Some(RunState::Failed { class, .. }), _) => Some(class.code()),
-            (_, ConfigStore::Topics(topics)) => topics.cluster().ok()?.rejection_code(name),
-            (_, ConfigStore::Files(_)) => None,
+        match self.fleet.state(name) {
+            Some(RunState::Failed { class, .. }) => Some(class.code()),
+            _ => self.opened_cluster()?.rejection_code(name),
         }
     }
 
@@ -322,7 +325,7 @@ impl Herder {
                     &self.worker_id,
                 ))
             }),
-            ConfigStore::Topics(topics) => topics.status(name, state_of_new)?,
+            ConfigStore::Topics(topics) => topics.status(name, state_of_new, &self.worker_id)?,
         };
         let mut status = found
             .ok_or_else(|| Refusal::Unknown(format!("No status found for connector {name}")))?;
@@ -509,7 +512,7 @@ impl Herder {
     pub(crate) fn topics(&self, name: &str) -> Result<Vec<String>, Refusal> {
         self.require_topic_tracking()?;
         match &self.store {
-            ConfigStore::Files(_) => Ok(self.fleet.topics(name)),
+            ConfigStore::Files(_) => Ok(self.observability().topics(name)),
             ConfigStore::Topics(topics) => {
                 let known = topics.cluster()?.known(name);
                 Ok(known.map(|known| known.topics).unwrap_or_default())

@@ -1,8 +1,6 @@
 //! Manages connectors that are stored in the topics of a Connect cluster, where any worker can
 //! change them.
 
-use std::sync::Arc;
-
 use tokio::sync::{Mutex, SetOnce};
 
 use super::{Herder, Info, InstanceStatus, Kind, Refusal, State, Status, Target, TaskStatus};
@@ -12,23 +10,15 @@ use crate::worker::fleet::RunState;
 
 /// The herder's access to the config and status topics, which is unavailable until they have been
 /// read at startup.
+#[derive(Default)]
 pub(super) struct ClusterTopics {
     opened: SetOnce<Cluster>,
-    worker_id: Arc<str>,
     /// Serializes this worker's configuration writes, so that the second of two requests to create
     /// the same connector is rejected.
     configuring: Mutex<()>,
 }
 
 impl ClusterTopics {
-    pub(super) fn new(worker_id: Arc<str>) -> Self {
-        Self {
-            opened: SetOnce::new(),
-            worker_id,
-            configuring: Mutex::default(),
-        }
-    }
-
     pub(super) fn open(&self, cluster: Cluster) {
         // A process opens its cluster only once.
         let _ = self.opened.set(cluster);
@@ -55,6 +45,7 @@ impl ClusterTopics {
         &self,
         name: &str,
         state_of_new: State,
+        worker_id: &str,
     ) -> Result<Option<Status>, Refusal> {
         let cluster = self.cluster()?;
         let Some(entry) = cluster.entry(name) else {
@@ -73,14 +64,14 @@ impl ClusterTopics {
             (Some(record), Some(_)) if record.is_claim() => InstanceStatus::from(record),
             (_, Some(reason)) => InstanceStatus {
                 state: State::Unassigned,
-                worker_id: self.worker_id.to_string(),
+                worker_id: worker_id.to_owned(),
                 version: None,
                 trace: Some(reason),
             },
             (None, None) => {
                 let kind = Kind::of(&entry.properties);
                 let mut status =
-                    Status::of_local_connector(name, kind, &RunState::Running, &self.worker_id);
+                    Status::of_local_connector(name, kind, &RunState::Running, worker_id);
                 status.mark_starting();
                 status.connector.state = state_of_new;
                 return Ok(Some(status));

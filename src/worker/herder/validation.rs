@@ -12,7 +12,7 @@ use crate::config::{
     add_implied_properties, plugins,
 };
 use crate::postgres::Session;
-use crate::worker::cluster::Cluster;
+use crate::worker::cluster;
 
 /// How long a validation waits for a database connection. The timeout is short because an HTTP
 /// client is waiting.
@@ -103,7 +103,7 @@ impl Herder {
         if !masked.is_empty() {
             return Err(masked);
         }
-        let taken = |definition: &Definition| match Cluster::refusal(definition) {
+        let taken = |definition: &Definition| match cluster::refusal(definition) {
             Some(reason) => Err(vec![problem(
                 config,
                 "connector.class",
