@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use super::Herder;
 use super::letters::resolved;
 use super::offsets::run_local_on_thread;
+use super::validation::problem;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
 use crate::common::losses::OF_DROPPED_SLOT;
@@ -30,15 +31,11 @@ impl Herder {
                 && other.slot.name == *slot
                 && !servers(&new.database).is_disjoint(&servers(&other.database))
             {
-                return Some(Problem {
-                    origin: config.name().to_owned(),
-                    property: Some("slot.name".to_owned()),
-                    text: format!(
-                        "slot {slot:?} is already used by connector {name:?} on the same server; \
-                         give each connector its own slot"
-                    ),
-                    steps: Vec::new(),
-                });
+                let text = format!(
+                    "slot {slot:?} is already used by connector {name:?} on the same server; \
+                     give each connector its own slot"
+                );
+                return Some(problem(config, "slot.name", text));
             }
         }
         None

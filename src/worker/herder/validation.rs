@@ -86,7 +86,8 @@ impl Herder {
         let definition = self.definition.with(config.name(), &config.0);
         let resolved =
             run_on_thread(async move { Ok(crate::admin::load::resolve(definition).await) }).await;
-        let resolved = resolved.map_err(|refusal| vec![problem(config, "name", &refusal)])?;
+        let resolved =
+            resolved.map_err(|refusal| vec![problem(config, "name", refusal.to_string())])?;
         Ok(resolved?.config)
     }
 
@@ -97,18 +98,14 @@ impl Herder {
             .masked_secrets()
             .map(|property| {
                 let text = "is a masked secret, and no value is stored for it; send the real value";
-                problem(config, property, &Refusal::Invalid(text.to_owned()))
+                problem(config, property, text.to_owned())
             })
             .collect();
         if !masked.is_empty() {
             return Err(masked);
         }
         let taken = |definition: &Definition| match cluster::refusal(definition) {
-            Some(reason) => Err(vec![problem(
-                config,
-                "connector.class",
-                &Refusal::Invalid(reason),
-            )]),
+            Some(reason) => Err(vec![problem(config, "connector.class", reason)]),
             None => Ok(()),
         };
         taken(&self.definition.with(config.name(), &config.0))?;
@@ -134,16 +131,16 @@ impl Herder {
         });
         match login.await {
             Ok(()) => Ok((loaded.worker, connector)),
-            Err(refusal) => Err(vec![problem(config, property, &refusal)]),
+            Err(refusal) => Err(vec![problem(config, property, refusal.to_string())]),
         }
     }
 }
 
-fn problem(config: &Properties, property: &str, refusal: &Refusal) -> Problem {
+pub(super) fn problem(config: &Properties, property: &str, text: String) -> Problem {
     Problem {
         origin: config.name().to_owned(),
         property: Some(property.to_owned()),
-        text: refusal.to_string(),
+        text,
         steps: Vec::new(),
     }
 }
