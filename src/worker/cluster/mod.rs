@@ -40,7 +40,7 @@ use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::worker::fleet::Fleet;
 use claimants::Claimants;
 use controller::ConnectorController;
-use states::{status_record, used_topic_record};
+use states::status_record;
 use status_publisher::StatusPublisher;
 
 /// The delay between attempts to open the cluster's topics.
@@ -315,24 +315,18 @@ impl Cluster {
     /// Deletes the status records that list a connector's topics. A topic that is still in use is
     /// listed again.
     pub(crate) async fn forget_topics(&self, name: &str) -> Result<(), Failure> {
-        let topics = self.known(name).unwrap_or_default().topics;
-        let records = topics
-            .iter()
-            .map(|topic| used_topic_record(name, topic, None));
-        self.write_statuses(&Vec::from_iter(records)).await
+        let known = self.known(name).unwrap_or_default();
+        self.write_statuses(&known.topic_tombstones(name)).await
     }
 
     /// Deletes all status records of connector `name`, so that a new connector with that name does
     /// not inherit them.
     pub(crate) async fn forget(&self, name: &str) -> Result<(), Failure> {
         let known = self.known(name).unwrap_or_default();
-        let mut records = Vec::from_iter(known.connector.map(|_| status_record(name, None, None)));
-        records.extend(
-            known
-                .tasks
-                .keys()
-                .map(|task| status_record(name, Some(*task), None)),
-        );
+        let mut records = known.task_tombstones(name);
+        if known.connector.is_some() {
+            records.insert(0, status_record(name, None, None));
+        }
         self.write_statuses(&records).await?;
         self.forget_topics(name).await
     }

@@ -144,6 +144,20 @@ impl TopicContent for States {
 }
 
 impl PublishedStatus {
+    pub(super) fn task_tombstones(&self, name: &str) -> Vec<Record> {
+        self.tasks
+            .keys()
+            .map(|task| status_record(name, Some(*task), None))
+            .collect()
+    }
+
+    pub(super) fn topic_tombstones(&self, name: &str) -> Vec<Record> {
+        self.topics
+            .iter()
+            .map(|topic| used_topic_record(name, topic, None))
+            .collect()
+    }
+
     fn is_empty(&self) -> bool {
         self.connector.is_none() && self.tasks.is_empty() && self.topics.is_empty()
     }

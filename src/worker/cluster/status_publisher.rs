@@ -153,27 +153,20 @@ impl StatusPublisher {
                 continue;
             };
             let known = self.cluster.known(&name).unwrap_or_default();
-            let claim_grace_period = self.claim_grace_period;
-            let id = self.worker_id.clone();
-            let publication =
-                self.publications
-                    .entry(name.clone())
-                    .or_insert_with(|| Publication {
-                        status: status.clone(),
-                        since: Instant::now(),
-                        is_written: false,
-                    });
-            if publication.status != status {
-                *publication = Publication {
+            let previous = self.publications.get(&name);
+            if previous.is_none_or(|previous| previous.status != status) {
+                let publication = Publication {
                     status,
                     since: Instant::now(),
                     is_written: false,
                 };
+                self.publications.insert(name.clone(), publication);
             }
-            if publication.is_due(&known, &id, claim_grace_period) {
+            let publication = &self.publications[&name];
+            if publication.is_due(&known, &self.worker_id, self.claim_grace_period) {
                 updates
                     .states
-                    .extend(publication.status.records(&name, &known, &id));
+                    .extend(publication.status.records(&name, &known, &self.worker_id));
                 updates.connectors.push(name.clone());
             }
             if publication.status.holds_slot {
@@ -379,20 +372,10 @@ impl LocalStatus {
         let mut records = vec![status_record(name, None, connector.as_ref())];
         match task {
             Some(task) => records.push(status_record(name, Some(0), Some(&task))),
-            None => records.extend(
-                known
-                    .tasks
-                    .keys()
-                    .map(|task| status_record(name, Some(*task), None)),
-            ),
+            None => records.extend(known.task_tombstones(name)),
         }
         if self.connector.is_none() {
-            records.extend(
-                known
-                    .topics
-                    .iter()
-                    .map(|topic| used_topic_record(name, topic, None)),
-            );
+            records.extend(known.topic_tombstones(name));
         }
         records
     }
