@@ -1,8 +1,7 @@
 //! The status summary of connectors without a problem.
 
-use super::ObservedConnector;
-use super::snapshot::InitialSnapshot;
 use super::words::{duration, many};
+use super::{ObservedConnector, snapshot};
 use crate::observability::{ConnectorStatus, Direction};
 
 /// Describes the lag of healthy connectors. Each connector's own verdict says how far its delivery is
@@ -43,7 +42,7 @@ fn lag(connectors: &[&ConnectorStatus], subject: &str) -> String {
             figures.source.delivered_lag().seconds,
             &figures.sink.lag_records,
         ) {
-            _ if InitialSnapshot::of(figures).is_some() => {
+            _ if snapshot::describe(figures).is_some() => {
                 return "A snapshot is in progress.".to_owned();
             }
             (Some(lag), _) => seconds = seconds.max(lag),

@@ -44,7 +44,6 @@ use crate::worker::herder::{KafkaOutage, Refusal, State, Status};
 pub(crate) use note::ProblemNote;
 use notes::notes;
 use shared::Member;
-use snapshot::InitialSnapshot;
 pub(crate) use verification::Verification;
 use words::{duration, many, rate, sentence};
 
@@ -400,8 +399,8 @@ fn progress(figures: &ConnectorStatus) -> String {
     if let ("stopped", Some(retained)) = (&*figures.state, slot.and_then(|it| it.retained_bytes)) {
         stream += &format!(", retained WAL {}", words::bytes(retained));
     }
-    match InitialSnapshot::of(figures) {
-        Some(it) => format!("{stream}; snapshot: {} {}", it.rows(), it.detail()),
+    match snapshot::describe(figures) {
+        Some(progress) => format!("{stream}; snapshot: {progress}"),
         None => stream,
     }
 }

@@ -2,36 +2,20 @@
 
 use super::words::many;
 use crate::common::text::count;
-use crate::observability::{ConnectorStatus, SnapshotView};
+use crate::observability::ConnectorStatus;
 
-#[derive(Debug)]
-pub(crate) struct InitialSnapshot(SnapshotView);
-
-impl InitialSnapshot {
-    /// Returns `None` unless an initial snapshot is unfinished.
-    pub(crate) fn of(figures: &ConnectorStatus) -> Option<Self> {
-        let load = figures.change_events.initial_load.as_ref();
-        figures
-            .source
-            .snapshot
-            .or_else(|| load?.progress())
-            .map(Self)
-    }
-
-    pub(crate) fn rows(&self) -> String {
-        many(self.0.rows, "row")
-    }
-
-    /// The text that follows [`InitialSnapshot::rows`].
-    pub(crate) fn detail(&self) -> String {
-        let estimate = match self.0.estimated_rows {
-            Some(rows) => format!("of about {}", count(rows)),
-            None => "so far".to_owned(),
-        };
-        let done = count(self.0.tables_done as u64);
-        let tables = many(self.0.tables as u64, "table");
-        format!("{estimate}, {done} of {tables} done")
-    }
+/// Returns `None` unless an initial snapshot is unfinished.
+pub(crate) fn describe(figures: &ConnectorStatus) -> Option<String> {
+    let load = figures.change_events.initial_load.as_ref();
+    let snapshot = figures.source.snapshot.or_else(|| load?.progress())?;
+    let rows = many(snapshot.rows, "row");
+    let estimate = match snapshot.estimated_rows {
+        Some(rows) => format!("of about {}", count(rows)),
+        None => "so far".to_owned(),
+    };
+    let done = count(snapshot.tables_done as u64);
+    let tables = many(snapshot.tables as u64, "table");
+    Some(format!("{rows} {estimate}, {done} of {tables} done"))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::common::text::count;
 use crate::observability::{
     ComparisonVerdict, ConnectorStatus, Direction, LastComparison, Recoveries, VerificationStatus,
 };
-use crate::worker::verdict::snapshot::InitialSnapshot;
+use crate::worker::verdict::snapshot;
 use crate::worker::verdict::verification::{Verification, VerificationState};
 
 /// The web UI predicts when a slot reaches its WAL limit only if that is less than this many
@@ -166,10 +166,9 @@ fn lag(status: &ConnectorStatus) -> Figure {
             behind
         }
     };
-    let Some(snapshot) = InitialSnapshot::of(status) else {
+    let Some(progress) = snapshot::describe(status) else {
         return figure;
     };
-    let progress = format!("{} {}", snapshot.rows(), snapshot.detail());
     // A transactional snapshot precedes the stream, so there is no lag yet.
     if status.source.snapshot.is_some() {
         Figure::new("snapshot").with(progress)
