@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::common::error::Class;
-use crate::common::log::LogCode;
+use crate::common::log::CodedMessage;
 use crate::common::lsn::Lsn;
 
 /// How often a source queries Postgres for a [`ServerHealth`] sample. A sample expires after three
@@ -263,7 +263,7 @@ pub(crate) struct SnapshotView {
 }
 
 /// The records of the dead-letter topic that need an operator.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct DeadLetterCount {
     /// The number of dead-letter records that are neither replayed nor discarded; `None` while it
     /// is unknown.
@@ -271,8 +271,7 @@ pub(crate) struct DeadLetterCount {
     /// The result of the last count that has succeeded.
     pub(crate) last_pending: u64,
     /// Why the pending dead-letter records could not be counted.
-    pub(crate) error: Option<String>,
-    pub(crate) error_code: Option<LogCode>,
+    pub(crate) error: Option<CodedMessage>,
     /// When this process last dead-lettered an event.
     pub(crate) written_at: Option<Instant>,
     /// Whether replaying a dead-letter record can break the order of its key, because the sink

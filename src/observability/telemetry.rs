@@ -261,12 +261,10 @@ impl Telemetry {
     /// The number of pending dead-letter records, or why it is unknown.
     pub(crate) fn dead_letters_pending(&self, pending: Result<usize, &Failure>) {
         let mut board = self.reporter.board.lock();
-        board.dead_letter_error = pending.err().map(CodedMessage::from);
         let count = &mut board.dead_letter_count;
         count.pending = pending.ok().map(|records| records as u64);
         count.last_pending = count.pending.unwrap_or(count.last_pending);
-        count.error = pending.err().map(ToString::to_string);
-        count.error_code = pending.err().map(Failure::code);
+        count.error = pending.err().map(CodedMessage::from);
     }
 
     /// Reports whether replaying a dead-letter record can apply an event after later events of its

@@ -58,8 +58,6 @@ pub(in crate::observability) struct Board {
     blocked: Option<BlockedAggregates>,
     pub(in crate::observability) dead_letter_count: DeadLetterCount,
     pub(in crate::observability) losses: ListedLosses,
-    /// Why the pending dead-letter records cannot be counted.
-    pub(in crate::observability) dead_letter_error: Option<CodedMessage>,
     pub(in crate::observability) source: SourceBoard,
     pub(in crate::observability) source_figures: SourceFigures,
     pub(in crate::observability) sink: SinkBoard,
@@ -94,7 +92,6 @@ impl Board {
             error_code: LogCode::TransientError,
             error_parts: None,
             files: None,
-            dead_letter_error: None,
             unresolved: None,
             blocked: None,
             dead_letter_count: Default::default(),

@@ -375,24 +375,21 @@ impl Counters {
 
 impl DeadLetterStatus {
     fn new(reporter: &Reporter, board: &Board, now: Now) -> Self {
+        let count = &board.dead_letter_count;
         Self {
             topic: reporter.about.dead_letters.clone(),
             written: reporter.dead_letters.lock().clone(),
             blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates as u64),
             blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
-            pending: board.dead_letter_count.pending,
-            last_pending: Some(board.dead_letter_count.last_pending)
-                .filter(|last| *last > 0 && board.dead_letter_count.pending.is_none()),
-            pending_error: board.dead_letter_count.error.clone(),
-            pending_error_parts: board
-                .dead_letter_error
-                .as_ref()
-                .and_then(CodedMessage::parts),
-            pending_error_code: board.dead_letter_count.error_code,
-            counting: reporter.about.dead_letters.is_some()
-                && board.dead_letter_count.is_outdated(now),
+            pending: count.pending,
+            last_pending: Some(count.last_pending)
+                .filter(|last| *last > 0 && count.pending.is_none()),
+            pending_error: count.error.as_ref().map(CodedMessage::text),
+            pending_error_parts: count.error.as_ref().and_then(CodedMessage::parts),
+            pending_error_code: count.error.as_ref().map(|error| error.code),
+            counting: reporter.about.dead_letters.is_some() && count.is_outdated(now),
             lost: board.losses.lost_dead_letters,
-            replay_may_reorder: board.dead_letter_count.replay_may_reorder,
+            replay_may_reorder: count.replay_may_reorder,
         }
     }
 }
