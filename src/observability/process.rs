@@ -31,12 +31,6 @@ pub(super) struct Process {
     pub(super) serves_cluster: AtomicBool,
 }
 
-impl Default for Observability {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Observability {
     /// Creates a registry without connectors. The uptime of the process counts from this call.
     pub(crate) fn new() -> Self {
@@ -72,7 +66,7 @@ impl Observability {
         self.process
             .connectors
             .lock()
-            .retain(|reporter| !telemetry.reports_as(reporter));
+            .retain(|reporter| !Arc::ptr_eq(&telemetry.reporter, reporter));
     }
 
     pub(crate) fn actions(&self) -> &ActionLog {

@@ -29,7 +29,7 @@ impl Telemetry {
 
     /// Reports which system a starting source is waiting for. Each start begins with Postgres.
     pub(crate) fn awaits(&self, awaited: Awaited) {
-        self.reporter.board.lock().source.awaits(awaited);
+        self.reporter.board.lock().source.awaited = awaited;
     }
 
     /// Reports whether the slot is known to capture every further commit. A snapshot or a stream

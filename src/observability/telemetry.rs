@@ -12,7 +12,7 @@ use super::clock::{Now, seconds};
 use super::logs::console::repeat_on_terminal;
 use super::metrics::delays::LatencyHistogram;
 use super::reports::{About, State};
-use super::status::board::Board;
+use super::status::board::{BlockedAggregates, Board};
 use super::status::change_events::ChangeEventReports;
 use super::status::concerns::ConcernKind;
 use super::status::recent::ActivityLog;
@@ -44,10 +44,6 @@ pub(crate) struct Telemetry {
 impl Telemetry {
     pub(super) fn new(reporter: Arc<Reporter>) -> Self {
         Self { reporter }
-    }
-
-    pub(super) fn reports_as(&self, reporter: &Arc<Reporter>) -> bool {
-        Arc::ptr_eq(&self.reporter, reporter)
     }
 
     /// Reports that the connector has entered `state`, which also counts as a liveness heartbeat.
@@ -218,7 +214,7 @@ impl Telemetry {
 
     /// Counts an error of `class`, and records it as the connector's last error.
     pub(crate) fn error(&self, class: Class) {
-        self.reporter.errors[class_index(class)].fetch_add(1, Ordering::Relaxed);
+        self.reporter.errors[class as usize].fetch_add(1, Ordering::Relaxed);
         self.reporter.board.lock().error(class, Now::read());
     }
 
@@ -280,7 +276,10 @@ impl Telemetry {
     /// Reports how many `aggregates` have their later events held back, and how many pending
     /// dead-letter records (`letters`) block them.
     pub(crate) fn blocked(&self, aggregates: usize, letters: usize) {
-        self.reporter.board.lock().blocked(aggregates, letters);
+        self.reporter.board.lock().blocked = Some(BlockedAggregates {
+            aggregates,
+            letters,
+        });
     }
 
     /// Records a liveness heartbeat of the connector's thread. After 60 s without one,
@@ -464,17 +463,6 @@ impl Reporter {
             0 => None,
             time => Some(time),
         }
-    }
-}
-
-/// Returns the index of `class` in [`Class::ALL`].
-pub(super) fn class_index(class: Class) -> usize {
-    match class {
-        Class::Retriable => 0,
-        Class::Config => 1,
-        Class::Poison => 2,
-        Class::Gap => 3,
-        Class::Internal => 4,
     }
 }
 

@@ -22,7 +22,7 @@ fn a_thread_that_can_still_run_its_tasks_is_heard() {
 #[test]
 fn every_class_has_its_own_counter() {
     for (index, class) in Class::ALL.into_iter().enumerate() {
-        assert_eq!(class_index(class), index);
+        assert_eq!(class as usize, index);
     }
 }
 

@@ -257,18 +257,17 @@ impl Series<'_> {
             None,
             (count.pending.is_some() || lost > 0).then_some(lost),
         );
-        let blocked = board.blocked_now();
         self.gauge(
             "walpost_blocked_aggregates",
             "Aggregates whose events go to the dead-letter topic until they are released",
             None,
-            blocked.map(|blocked| blocked.aggregates),
+            board.blocked.map(|blocked| blocked.aggregates),
         );
         self.gauge(
             "walpost_blocking_dead_letters",
             "Pending dead-letter records that block an aggregate",
             None,
-            blocked.map(|blocked| blocked.letters),
+            board.blocked.map(|blocked| blocked.letters),
         );
     }
 }

@@ -55,7 +55,7 @@ pub(in crate::observability) struct Board {
     pub(in crate::observability) error_parts: Option<Diagnostic>,
     pub(in crate::observability) files: Option<ConnectorFiles>,
     pub(in crate::observability) unresolved: Option<UnresolvedError>,
-    blocked: Option<BlockedAggregates>,
+    pub(in crate::observability) blocked: Option<BlockedAggregates>,
     pub(in crate::observability) dead_letter_count: DeadLetterCount,
     pub(in crate::observability) losses: ListedLosses,
     pub(in crate::observability) source: SourceBoard,
@@ -197,17 +197,6 @@ impl Board {
             }
             _ => {}
         }
-    }
-
-    pub(in crate::observability) fn blocked(&mut self, aggregates: usize, letters: usize) {
-        self.blocked = Some(BlockedAggregates {
-            aggregates,
-            letters,
-        });
-    }
-
-    pub(in crate::observability) fn blocked_now(&self) -> Option<BlockedAggregates> {
-        self.blocked
     }
 
     /// Records a sink's backlog, and updates its stall timer. `done` is the total of events that

@@ -379,8 +379,8 @@ impl DeadLetterStatus {
         Self {
             topic: reporter.about.dead_letters.clone(),
             written: reporter.dead_letters.lock().clone(),
-            blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates as u64),
-            blocking_letters: board.blocked_now().map(|blocked| blocked.letters as u64),
+            blocked_aggregates: board.blocked.map(|blocked| blocked.aggregates as u64),
+            blocking_letters: board.blocked.map(|blocked| blocked.letters as u64),
             pending: count.pending,
             last_pending: Some(count.last_pending)
                 .filter(|last| *last > 0 && count.pending.is_none()),

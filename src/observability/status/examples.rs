@@ -24,11 +24,11 @@ const STATES: &[Report] = &[
     ("starting", |board, now| board.state(State::Starting, now)),
     ("awaits offsets", |board, now| {
         board.state(State::Starting, now);
-        board.source.awaits(Awaited::Offsets);
+        board.source.awaited = Awaited::Offsets;
     }),
     ("awaits kafka", |board, now| {
         board.state(State::Starting, now);
-        board.source.awaits(Awaited::Kafka);
+        board.source.awaited = Awaited::Kafka;
     }),
     ("retrying", retry),
     ("starting again", |board, now| {

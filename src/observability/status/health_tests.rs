@@ -164,7 +164,7 @@ fn a_start_says_whom_it_waits_for_and_what_went_wrong_before() {
     );
     reporter.board.lock().state(retrying(5), now);
     reporter.board.lock().state(State::Starting, now);
-    reporter.board.lock().source.awaits(Awaited::Offsets);
+    reporter.board.lock().source.awaited = Awaited::Offsets;
     let expected = "starting, waiting for the stored offset (file /tmp/offsets); the last attempt: \
                     connect to db:5432";
     assert_eq!(not_ready(&reporter, now), [expected]);

@@ -84,7 +84,7 @@ pub(in crate::observability) struct WalSample {
 /// The latest values that a source connector has reported about its stream, slot and producer.
 #[derive(Debug)]
 pub(in crate::observability) struct SourceBoard {
-    awaited: Awaited,
+    pub(in crate::observability) awaited: Awaited,
     /// The connector's slot is consistent, and so captures every further commit. An outage does not
     /// change that.
     pub(in crate::observability) is_capturing: bool,
@@ -243,14 +243,6 @@ impl SourceBoard {
 
     pub(in crate::observability) fn waits_for_table(&self) -> bool {
         self.concerns.has(ConcernKind::AwaitedTable)
-    }
-
-    pub(in crate::observability) fn awaits(&mut self, awaited: Awaited) {
-        self.awaited = awaited;
-    }
-
-    pub(in crate::observability) fn awaited(&self) -> Awaited {
-        self.awaited
     }
 
     pub(in crate::observability) fn trouble(&mut self, with: Trouble, error: Option<OngoingError>) {

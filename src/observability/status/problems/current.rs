@@ -137,7 +137,7 @@ pub(super) fn earlier_error(reporter: &Reporter, board: &Board, now: Now) -> Opt
 /// Returns what a starting connector waits for, with the error of its previous attempt.
 fn starting(reporter: &Reporter, board: &Board, now: Now) -> Problem {
     let offsets = format!("the stored offset ({})", reporter.about.offsets);
-    let (awaited, in_reason, code, remedy) = match board.source.awaited() {
+    let (awaited, in_reason, code, remedy) = match board.source.awaited {
         Awaited::Postgres => (
             "postgres",
             "postgres",
