@@ -70,13 +70,9 @@ impl File {
         let Some(path) = path.filter(|path| may_exist(Path::new(path))) else {
             return Ok(Self::default());
         };
-        let invalid = |text| {
-            Failure::config(format!("read the AWS profiles in {path}: {text}"))
-                .coded(LogCode::CredentialsUnavailable)
-        };
-        let unreadable = |error: io::Error| invalid(error.to_string()).about_access();
+        let unreadable = |error: io::Error| invalid_file(&path, &error.to_string()).about_access();
         let bytes = crate::common::file::read(&path).map_err(unreadable)?;
-        let sections = ini::parse(&bytes).map_err(invalid)?;
+        let sections = ini::parse(&bytes).map_err(|text| invalid_file(&path, &text))?;
         Ok(Self { path, sections })
     }
 
@@ -88,6 +84,11 @@ impl File {
             .map(|section| (&*self.path, section))
             .collect()
     }
+}
+
+fn invalid_file(path: &str, problem: &str) -> Failure {
+    Failure::config(format!("read the AWS profiles in {path}: {problem}"))
+        .coded(LogCode::CredentialsUnavailable)
 }
 
 /// Also true in a directory that exists but cannot be searched.
@@ -230,11 +231,8 @@ impl<'a> Profile<'a> {
             for (name, setting) in &section.settings {
                 if setting.is_undecodable && (is_credential(name) || SENT.contains(&name.as_str()))
                 {
-                    return Err(Failure::config(format!(
-                        "read the AWS profiles in {path}: {name} in line {} {NOT_UTF8}",
-                        setting.line
-                    ))
-                    .coded(LogCode::CredentialsUnavailable));
+                    let text = format!("{name} in line {} {NOT_UTF8}", setting.line);
+                    return Err(invalid_file(path, &text));
                 }
             }
         }
@@ -248,21 +246,18 @@ impl<'a> Profile<'a> {
         for (path, section) in self.sections.iter().chain(&self.overridden) {
             for (name, setting) in &section.settings {
                 if is_credential(name) && setting.is_repeated {
-                    return Err(Failure::config(format!(
-                        "read the AWS profiles in {path}: line {} repeats {name} in its section",
-                        setting.line
-                    ))
-                    .coded(LogCode::CredentialsUnavailable));
+                    let text = format!("line {} repeats {name} in its section", setting.line);
+                    return Err(invalid_file(path, &text));
                 }
                 let is_one_line = is_credential(name) && name != "credential_process";
                 let has_value = !setting.value.is_empty() || setting.is_repeated;
                 let mut lines = setting.continuation.iter();
                 if lines.any(|line| is_one_line || (has_value && hides(line))) {
-                    return Err(Failure::config(format!(
-                        "read the AWS profiles in {path}: the lines below line {} are indented further, so they continue its value",
+                    let text = format!(
+                        "the lines below line {} are indented further, so they continue its value",
                         setting.line
-                    ))
-                    .coded(LogCode::CredentialsUnavailable));
+                    );
+                    return Err(invalid_file(path, &text));
                 }
             }
         }
