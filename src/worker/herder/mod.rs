@@ -126,12 +126,8 @@ impl Herder {
     /// Creates the herder of a distributed worker, which rejects requests for connectors until
     /// [`Herder::take_over`] is called.
     pub(crate) fn for_cluster(fleet: Fleet, worker_id: &str, config: Config) -> Self {
-        Self::new(
-            fleet,
-            worker_id,
-            config,
-            ConfigStore::Topics(Arc::default()),
-        )
+        let store = ConfigStore::Topics(Arc::default());
+        Self::new(fleet, worker_id, config, store)
     }
 
     fn new(fleet: Fleet, worker_id: &str, config: Config, store: ConfigStore) -> Self {
@@ -352,14 +348,10 @@ impl Herder {
         mut config: Properties,
         target: Target,
     ) -> Result<Info, Refusal> {
-        match &self.store {
-            ConfigStore::Files(_) => Err(Refusal::of_files()),
-            ConfigStore::Topics(topics) => {
-                self.admit(&mut config).await?;
-                let created = topics.configure(self, config, Some(target)).await;
-                created.map(|(info, _)| info)
-            }
-        }
+        let topics = self.writable_store()?;
+        self.admit(&mut config).await?;
+        let created = topics.configure(self, config, Some(target)).await;
+        created.map(|(info, _)| info)
     }
 
     /// Creates a connector or replaces its configuration. The returned flag is true if the
@@ -368,16 +360,12 @@ impl Herder {
     /// # Errors
     /// The configuration is invalid or cannot be stored, or the worker uses connector files.
     pub(crate) async fn configure(&self, mut config: Properties) -> Result<(Info, bool), Refusal> {
-        match &self.store {
-            ConfigStore::Files(_) => Err(Refusal::of_files()),
-            ConfigStore::Topics(topics) => {
-                if let Some(stored) = topics.entry(config.name())? {
-                    config.unmask(&stored.properties);
-                }
-                self.admit(&mut config).await?;
-                topics.configure(self, config, None).await
-            }
+        let topics = self.writable_store()?;
+        if let Some(stored) = topics.entry(config.name())? {
+            config.unmask(&stored.properties);
         }
+        self.admit(&mut config).await?;
+        topics.configure(self, config, None).await
     }
 
     /// Changes individual properties of a connector. A value of `None` removes the property.
@@ -404,23 +392,26 @@ impl Herder {
     /// Deletes a connector from the cluster, which stops it. Its stored offsets are retained.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Refusal> {
         self.info(name)?;
+        let topics = self.writable_store()?;
+        let definition = self.definition_of(name)?;
+        let cluster = topics.cluster()?.clone();
+        let name = name.to_owned();
+        let observability = self.observability().clone();
+        confirm_write(async move {
+            let deleted = cluster.delete(&name).await;
+            if deleted.is_ok() {
+                observability.actions().forget(&name);
+                slots::warn_if_slot_remains(definition);
+            }
+            deleted
+        })
+        .await
+    }
+
+    fn writable_store(&self) -> Result<&ClusterTopics, Refusal> {
         match &self.store {
             ConfigStore::Files(_) => Err(Refusal::of_files()),
-            ConfigStore::Topics(topics) => {
-                let definition = self.definition_of(name)?;
-                let cluster = topics.cluster()?.clone();
-                let name = name.to_owned();
-                let observability = self.observability().clone();
-                confirm_write(async move {
-                    let deleted = cluster.delete(&name).await;
-                    if deleted.is_ok() {
-                        observability.actions().forget(&name);
-                        slots::warn_if_slot_remains(definition);
-                    }
-                    deleted
-                })
-                .await
-            }
+            ConfigStore::Topics(topics) => Ok(topics),
         }
     }
 
