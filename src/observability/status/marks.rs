@@ -238,6 +238,16 @@ pub(crate) enum ComparisonVerdict {
     Verified,
 }
 
+impl ComparisonVerdict {
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::Different => "different",
+            Self::PartlyVerified => "partly verified",
+            Self::Verified => "verified",
+        }
+    }
+}
+
 /// A summary of the last `walpost verify` that has reported its result to the connector. It is
 /// stored with the offset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

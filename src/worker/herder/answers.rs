@@ -142,6 +142,12 @@ impl Info {
 }
 
 impl Status {
+    /// Returns the id of the worker that runs the connector's first task.
+    pub(crate) fn owner(&self) -> &str {
+        let task = self.tasks.first().map(|task| &task.standing);
+        &task.unwrap_or(&self.connector).worker_id
+    }
+
     /// Builds the status of a connector that runs in this process. A failure is reported on the
     /// task, as with Debezium, because tools and alerts look there.
     pub(super) fn of_local_connector(

@@ -17,12 +17,11 @@ impl Herder {
     /// Returns the id of the worker that runs connector `name`, or `None` if this worker runs it.
     pub(crate) fn other_worker(&self, name: &str) -> Result<Option<String>, Refusal> {
         let status = self.status(name)?;
-        let task = status.tasks.first().map(|task| &task.standing);
-        let worker = &task.unwrap_or(&status.connector).worker_id;
+        let worker = status.owner();
         let is_here = worker == self.worker_id()
             || self.fleet.stream_calls(name).is_some()
             || self.fleet.clearances(name).is_some();
-        Ok((!is_here).then(|| worker.clone()))
+        Ok((!is_here).then(|| worker.to_owned()))
     }
 
     pub(super) async fn snapshot_calls(

@@ -107,7 +107,7 @@ pub(super) async fn see_with_edits(
     let connectors: Vec<ObservedConnector> = statuses
         .into_iter()
         .map(|status| {
-            let worker = owner(&status);
+            let worker = status.owner().to_owned();
             ObservedConnector {
                 figures: of(&by_worker, &worker, &status.name),
                 worker: is_cluster.then_some(worker),
@@ -144,7 +144,7 @@ pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
         let is_sink = figures
             .as_ref()
             .is_ok_and(|it| it.direction == Direction::Sink);
-        if is_sink || owner(&status) == worker {
+        if is_sink || status.owner() == worker {
             seen.push(ObservedConnector {
                 figures,
                 worker: None,
@@ -164,7 +164,7 @@ pub(super) fn see_own(herder: &Herder) -> Vec<ObservedConnector> {
 fn workers_of(statuses: &[Status], sink_workers: impl Fn(&str) -> Vec<String>) -> BTreeSet<String> {
     let mut workers = BTreeSet::new();
     for status in statuses {
-        workers.insert(owner(status));
+        workers.insert(status.owner().to_owned());
         for task in &status.tasks {
             workers.insert(task.standing.worker_id.clone());
         }
@@ -173,12 +173,6 @@ fn workers_of(statuses: &[Status], sink_workers: impl Fn(&str) -> Vec<String>) -
         }
     }
     workers
-}
-
-/// Returns the id of the worker that runs the connector's first task.
-fn owner(status: &Status) -> String {
-    let task = status.tasks.first().map(|task| &task.standing);
-    task.unwrap_or(&status.connector).worker_id.clone()
 }
 
 fn has_running_task(statuses: &[Status], worker: &str) -> bool {
@@ -303,7 +297,7 @@ mod tests {
             }
             by_worker.insert(worker, Ok(vec![figures]));
         }
-        connector.figures = of(&by_worker, &owner(&connector.status), "orders");
+        connector.figures = of(&by_worker, connector.status.owner(), "orders");
         let verdict = Verdict::new(Ok(&[connector]), None);
         assert_eq!(verdict.level, Severity::Stalled);
     }

@@ -6,8 +6,8 @@ use crate::common::diagnostic::Step;
 use crate::common::log::LogCode;
 use crate::config::table_expression;
 use crate::observability::{
-    ComparisonVerdict, KEEP_EVENTS, LastComparison, MarkCause, MarkKind, MarkedTable, Problem,
-    REPEATS_EVENTS, RepairObstacle, Severity,
+    KEEP_EVENTS, LastComparison, MarkCause, MarkKind, MarkedTable, Problem, REPEATS_EVENTS,
+    RepairObstacle, Severity,
 };
 
 /// The maximum number of differing tables that a status message names. Further tables are only
@@ -196,11 +196,7 @@ pub(crate) fn comparison_text(last: &LastComparison) -> String {
     } else {
         many(last.tables, "table")
     };
-    let result = match last.verdict {
-        ComparisonVerdict::Different => "different",
-        ComparisonVerdict::PartlyVerified => "partly verified",
-        ComparisonVerdict::Verified => "verified",
-    };
+    let result = last.verdict.text();
     let time = timestamp(last.timestamp_seconds as f64);
     format!("The last comparison, of {tables} at {time}, has the result: {result}")
 }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::words::{bytes, duration, lasting, many, rate, timestamp};
 use crate::common::text::count;
 use crate::observability::{
-    ComparisonVerdict, ConnectorStatus, Direction, LastComparison, Recoveries, VerificationStatus,
+    ConnectorStatus, Direction, LastComparison, Recoveries, VerificationStatus,
 };
 use crate::worker::verdict::snapshot;
 use crate::worker::verdict::verification::{Verification, VerificationState};
@@ -238,13 +238,8 @@ fn comparison(last: Option<&LastComparison>) -> Figure {
             "verification.md#with-change-events",
         ));
     };
-    let result = match last.verdict {
-        ComparisonVerdict::Different => "different",
-        ComparisonVerdict::PartlyVerified => "partly verified",
-        ComparisonVerdict::Verified => "verified",
-    };
     let compared = Phrase::at("compared ", last.timestamp_seconds as f64);
-    let figure = Figure::new(result).with(compared);
+    let figure = Figure::new(last.verdict.text()).with(compared);
     if last.all_tables {
         figure
     } else {
