@@ -379,10 +379,7 @@ fn unreadable_topics(figures: &ConnectorStatus) -> Option<Problem> {
 fn possible_loss(cause: &PossibleLossStatus, figures: &ConnectorStatus) -> Problem {
     const COMPARES: &str = "Wait while the connector compares the outbox with Kafka. It then clears this or \
                             reports the missing events.";
-    let parts = cause
-        .cause_parts
-        .clone()
-        .unwrap_or_else(|| cause.cause.as_str().into());
+    let parts = whole_error(&cause.cause, cause.cause_parts.as_ref());
     if cause.existing_rows && !cause.clearable {
         let rows = match figures.state.as_str() {
             "snapshotting" => "The snapshot publishes every row that still exists",
