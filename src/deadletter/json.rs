@@ -8,10 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
-use super::letter::{Body, Cause, ErrorStage, Kept, Letter, RowOperation};
+use super::letter::{Body, Cause, ErrorStage, Letter, RowOperation};
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::table::{Oid, TableName};
-use crate::postgres::row::{Cell, Column};
+use crate::postgres::row::{Cell, Column, OwnedTuple};
 use crate::source::row::Relation;
 
 const VERSION: u64 = 1;
@@ -62,7 +62,7 @@ impl Letter {
                         .collect::<Vec<_>>()
                         .into(),
                 );
-                let row = |row: &Option<Kept>| {
+                let row = |row: &Option<OwnedTuple>| {
                     row.as_ref().map_or(Value::Null, |row| cells(relation, row))
                 };
                 put("row", row(new));
@@ -165,8 +165,8 @@ fn column(column: &Column) -> Value {
     })
 }
 
-fn cells(relation: &Relation, row: &Kept) -> Value {
-    let tuple = row.tuple();
+fn cells(relation: &Relation, row: &OwnedTuple) -> Value {
+    let tuple = row.as_tuple();
     let cell = |index| match tuple.cell(index) {
         Cell::Null => Value::Null,
         Cell::Unchanged => json!({"unchanged": true}),
@@ -264,13 +264,17 @@ impl<'a> Object<'a> {
             .collect()
     }
 
-    fn row(&self, name: &'static str, relation: &Relation) -> Result<Option<Kept>, Unreadable> {
+    fn row(
+        &self,
+        name: &'static str,
+        relation: &Relation,
+    ) -> Result<Option<OwnedTuple>, Unreadable> {
         let cells = match self.get(name)? {
             Value::Null => return Ok(None),
             Value::Object(cells) => cells,
             _ => return Err(Unreadable(name)),
         };
-        let mut row = Kept::default();
+        let mut row = OwnedTuple::default();
         for column in &relation.columns {
             let cell = cells.get(&column.name).ok_or(Unreadable(name))?;
             if cell.get("unchanged").is_some() {

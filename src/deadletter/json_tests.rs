@@ -38,8 +38,8 @@ fn letter(body: Body) -> Letter {
     }
 }
 
-fn kept(cells: &[Option<Option<Vec<u8>>>]) -> Kept {
-    let mut row = Kept::default();
+fn kept(cells: &[Option<Option<Vec<u8>>>]) -> OwnedTuple {
+    let mut row = OwnedTuple::default();
     for cell in cells {
         row.push(match cell {
             None => Cell::Unchanged,
@@ -187,7 +187,7 @@ proptest! {
         prop_assert_eq!(read.id(), letter.id());
         prop_assert_eq!(&read, &letter);
         let Body::Row { new: Some(new), .. } = &read.body else { panic!("a row") };
-        prop_assert_eq!(all_cells(new.tuple()), all_cells(row.tuple()));
+        prop_assert_eq!(all_cells(new.as_tuple()), all_cells(row.as_tuple()));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::common::lsn::{CommitInfo, Lsn};
 use crate::common::record::{Header, Record};
-use crate::postgres::row::{Cell, Span, Tuple};
+use crate::postgres::row::{Cell, OwnedTuple};
 use crate::source::row::Relation;
 
 /// Names a letter by its content: table, position and row. The same event makes the same letter
@@ -140,37 +140,6 @@ impl RowOperation {
     }
 }
 
-/// A row with bytes of its own.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Kept {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-}
-
-impl Kept {
-    /// Adds the next column's value.
-    pub(crate) fn push(&mut self, cell: Cell<'_>) {
-        let end = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        self.spans.push(match cell {
-            Cell::Null => Span::Null,
-            Cell::Unchanged => Span::Unchanged,
-            Cell::Text(text) => {
-                let start = end(&self.bytes);
-                self.bytes.extend_from_slice(text);
-                Span::Text {
-                    start,
-                    end: end(&self.bytes),
-                }
-            }
-        });
-    }
-
-    /// As the router reads it.
-    pub(crate) fn tuple(&self) -> Tuple<'_> {
-        Tuple::new(&self.bytes, &self.spans)
-    }
-}
-
 /// The event itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Body {
@@ -181,9 +150,9 @@ pub(crate) enum Body {
         /// The table as it was then, without the columns that are not to leave the database.
         relation: Relation,
         /// The row, column by column as in `relation`.
-        new: Option<Kept>,
+        new: Option<OwnedTuple>,
         /// What it was before, where the server sent that.
-        old: Option<Kept>,
+        old: Option<OwnedTuple>,
     },
     /// A logical message.
     Message {
@@ -246,7 +215,7 @@ impl Letter {
                 for row in [new, old].into_iter().flatten() {
                     for (index, column) in relation.columns.iter().enumerate() {
                         part(column.name.as_bytes());
-                        match row.tuple().cell(index) {
+                        match row.as_tuple().cell(index) {
                             Cell::Null => part(b"n"),
                             Cell::Unchanged => part(b"u"),
                             Cell::Text(text) => {

@@ -31,6 +31,6 @@ pub(crate) use advice::{default_order_lacks_acl, loss_warning, replay_step};
 pub(crate) use audit::{Action, Audit, DiscardedLetters};
 pub(crate) use checkpoint::LetterCheckpoint;
 pub(crate) use ledger::{LetterPlaces, LetterSample, LetterTally};
-pub(crate) use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};
+pub(crate) use letter::{Body, Cause, ErrorStage, Letter, LetterId, RowOperation};
 pub(crate) use log::{FoundLetter, Log, Tail, Unlike};
 pub(crate) use waiting::{Admission, Full, Waiting};

@@ -64,7 +64,7 @@ pub(crate) enum Cell<'a> {
 }
 
 /// A copy of a row, which outlives the read buffer.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct OwnedTuple {
     bytes: Vec<u8>,
     spans: Vec<Span>,
@@ -73,20 +73,14 @@ pub(crate) struct OwnedTuple {
 impl OwnedTuple {
     pub(crate) fn from_cells<'a>(cells: impl Iterator<Item = Cell<'a>>) -> Self {
         let mut bytes = Vec::new();
-        let spans = cells.map(|cell| match cell {
-            Cell::Null => Span::Null,
-            Cell::Unchanged => Span::Unchanged,
-            Cell::Text(text) => {
-                // A row has at most 1 GB.
-                let start = bytes.len() as u32;
-                bytes.extend_from_slice(text);
-                let end = bytes.len() as u32;
-                Span::Text { start, end }
-            }
-        });
-        let spans = spans.collect();
+        let spans = cells.map(|cell| append(&mut bytes, cell)).collect();
         bytes.shrink_to_fit();
         Self { bytes, spans }
+    }
+
+    /// Adds the next column's value.
+    pub(crate) fn push(&mut self, cell: Cell<'_>) {
+        self.spans.push(append(&mut self.bytes, cell));
     }
 
     /// Replaces the row, and reuses its memory.
@@ -97,6 +91,21 @@ impl OwnedTuple {
 
     pub(crate) fn as_tuple(&self) -> Tuple<'_> {
         Tuple::new(&self.bytes, &self.spans)
+    }
+}
+
+#[inline]
+fn append(bytes: &mut Vec<u8>, cell: Cell<'_>) -> Span {
+    match cell {
+        Cell::Null => Span::Null,
+        Cell::Unchanged => Span::Unchanged,
+        Cell::Text(text) => {
+            // A row has at most 1 GB.
+            let start = bytes.len() as u32;
+            bytes.extend_from_slice(text);
+            let end = bytes.len() as u32;
+            Span::Text { start, end }
+        }
     }
 }
 

@@ -124,7 +124,7 @@ fn fingerprint(letter: &Letter, record: &Record<'_>) -> Option<[u8; 32]> {
     );
     // The id may be only a part of the primary key.
     for (index, column) in relation.columns.iter().enumerate() {
-        if let (true, Cell::Text(text)) = (column.key, row.tuple().cell(index)) {
+        if let (true, Cell::Text(text)) = (column.key, row.as_tuple().cell(index)) {
             parts.push(text);
         }
     }

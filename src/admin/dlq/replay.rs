@@ -382,12 +382,12 @@ fn operation(body: &Body) -> Operation<'_> {
     else {
         return Operation::Truncate;
     };
-    let new = new.tuple();
+    let new = new.as_tuple();
     match operation {
         RowOperation::Insert => Operation::Insert { new },
         RowOperation::Read => Operation::Read { new },
         RowOperation::Update => Operation::Update {
-            old: old.as_ref().map(|old| old.tuple()),
+            old: old.as_ref().map(|old| old.as_tuple()),
             new,
         },
         RowOperation::Truncate => Operation::Truncate,

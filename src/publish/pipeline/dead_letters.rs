@@ -14,12 +14,12 @@ use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::config;
 use crate::deadletter::{
-    Action, Admission, Audit, Body, Cause, ErrorStage, Full, Kept, Letter, Log, RowOperation, Tail,
+    Action, Admission, Audit, Body, Cause, ErrorStage, Full, Letter, Log, RowOperation, Tail,
     Waiting, replay_step,
 };
 use crate::observability::{Awaited, Telemetry};
 use crate::offset::Partial;
-use crate::postgres::row::{Cell, Tuple};
+use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 use crate::publish::context::Context;
 use crate::records::{Item, Poison, RecordBuilder};
 use crate::source::row::{Change, Operation};
@@ -387,7 +387,7 @@ fn row_body(record_builder: &RecordBuilder, change: &Change<'_>) -> Body {
         .filter_map(|index| change.relation.columns.get(*index).cloned())
         .collect();
     let kept = |tuple: Tuple<'_>| {
-        let mut kept = Kept::default();
+        let mut kept = OwnedTuple::default();
         for index in &shown {
             match tuple.cell(*index) {
                 Cell::Text(text) => match record_builder.shown(oid, *index, text) {

@@ -54,7 +54,7 @@ impl Insert {
             let table = tables.iter().find(|table| table.label == label)?;
             let name = table.columns.time.as_ref()?;
             let index = relation.columns.iter().position(|it| it.name == *name)?;
-            match new.as_ref()?.tuple().cell(index) {
+            match new.as_ref()?.as_tuple().cell(index) {
                 Cell::Text(text) => timestamp_micros(text),
                 Cell::Null | Cell::Unchanged => None,
             }
