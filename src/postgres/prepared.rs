@@ -57,11 +57,11 @@ impl Session {
         types: &[Type],
     ) -> Result<Prepared, Failure> {
         let preparing = self.client.prepare_typed(sql, types);
-        let handle = within(self.query_timeout, attempt, preparing).await?;
+        let handle = self.answer(attempt, Doing::Anything, preparing).await?;
         Ok(Prepared {
             session: self.clone(),
             attempt: attempt.to_owned(),
-            handle: handle.map_err(|error| self.failure(attempt, &error, Doing::Anything))?,
+            handle,
             doing: Doing::Anything,
         })
     }
@@ -269,9 +269,7 @@ impl Prepared {
         &self,
         answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, Failure> {
-        within(self.session.query_timeout, &self.attempt, answer)
-            .await?
-            .map_err(|error| self.session.failure(&self.attempt, &error, self.doing))
+        self.session.answer(&self.attempt, self.doing, answer).await
     }
 }
 

@@ -186,8 +186,8 @@ impl Session {
         doing: Doing,
         sql: &str,
     ) -> Result<QueryResult, Failure> {
-        let answer = within(self.query_timeout, attempt, self.client.simple_query(sql)).await?;
-        let messages = answer.map_err(|error| self.failure(attempt, &error, doing))?;
+        let request = self.client.simple_query(sql);
+        let messages = self.answer(attempt, doing, request).await?;
         let mut rows = Vec::new();
         for message in messages {
             if let SimpleQueryMessage::Row(row) = message {
@@ -200,6 +200,17 @@ impl Session {
         }
         let attempt = attempt.to_owned();
         Ok(QueryResult { attempt, rows })
+    }
+
+    /// Awaits a request of the driver within the query timeout.
+    pub(super) async fn answer<T>(
+        &self,
+        attempt: &str,
+        doing: Doing,
+        request: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, Failure> {
+        let answer = within(self.query_timeout, attempt, request).await?;
+        answer.map_err(|error| self.failure(attempt, &error, doing))
     }
 
     /// Classifies an error of the driver, in the property names of this connection.

@@ -14,7 +14,6 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::auth::{DriverStream, ReadyTls};
 use super::prepared::{Text, types};
-use super::session::within;
 use super::sqlstate::{Doing, sqlstate};
 use super::{Prepared, QueryResult, Session, session_settings};
 use crate::common::error::Failure;
@@ -109,12 +108,8 @@ impl Transactional {
     }
 
     async fn control(&self, attempt: &str, sql: &str) -> Result<(), Failure> {
-        answer(
-            &self.session,
-            attempt,
-            self.session.client.batch_execute(sql),
-        )
-        .await
+        let request = self.session.client.batch_execute(sql);
+        self.session.answer(attempt, Doing::Applying, request).await
     }
 
     /// Runs `work` in a transaction of its own.
@@ -231,12 +226,10 @@ impl Query {
         let values: Vec<Text<'_>> = values.iter().copied().map(Text).collect();
         let client = &self.session.client;
         let values = self.typed(&values);
-        answer(
-            &self.session,
-            &self.attempt,
-            client.query_typed(&self.statement.sql, &values),
-        )
-        .await
+        let request = client.query_typed(&self.statement.sql, &values);
+        self.session
+            .answer(&self.attempt, Doing::Applying, request)
+            .await
     }
 
     /// As [`Query::rows`]. On a direct connection, `rows` also keeps those that came before an error.
@@ -278,13 +271,4 @@ impl Query {
             .zip(types(&self.statement))
             .collect()
     }
-}
-
-async fn answer<T>(
-    session: &Session,
-    attempt: &str,
-    request: impl Future<Output = Result<T, tokio_postgres::Error>>,
-) -> Result<T, Failure> {
-    let answer = within(session.query_timeout, attempt, request).await?;
-    answer.map_err(|error| session.failure(attempt, &error, Doing::Applying))
 }
