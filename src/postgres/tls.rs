@@ -153,11 +153,9 @@ fn rejected(host: &str, advice: &str) -> Failure {
 fn trust(builder: &mut SslContextBuilder, roots: &[CertificateDer<'_>]) -> Result<(), Failure> {
     let roots = tls::parse(roots);
     if roots.is_empty() {
-        return Err(
-            Failure::config("database.sslrootcert contains no usable CA certificate")
-                .coded(LogCode::KeyStoreInvalid)
-                .about_access(),
-        );
+        return Err(invalid_store(
+            "database.sslrootcert contains no usable CA certificate",
+        ));
     }
     builder.set_cert_store(tls::trust_store(&roots).map_err(setup)?);
     builder.set_verify_callback(SslVerifyMode::PEER, move |valid, context| {
@@ -169,11 +167,10 @@ fn trust(builder: &mut SslContextBuilder, roots: &[CertificateDer<'_>]) -> Resul
 
 fn present_certificate(builder: &mut SslContextBuilder, tls: &Tls) -> Result<(), Failure> {
     let Some(cert) = &tls.cert else { return Ok(()) };
-    let key = tls.key.as_ref().ok_or_else(|| {
-        Failure::config("database.sslcert requires database.sslkey")
-            .coded(LogCode::KeyStoreInvalid)
-            .about_access()
-    })?;
+    let key = tls
+        .key
+        .as_ref()
+        .ok_or_else(|| invalid_store("database.sslcert requires database.sslkey"))?;
     let chain = load(tls, "database.sslcert", cert, keystore::certificates)?;
     tls::set_chain(builder, &chain).map_err(|error| {
         file_failure("database.sslcert", cert, "is not a usable certificate").caused_by(error)
@@ -233,7 +230,11 @@ pub(super) fn server_end_point(stream: &TlsStream) -> Option<Vec<u8>> {
 }
 
 fn file_failure(property: &str, path: &Path, what: &str) -> Failure {
-    Failure::config(format!("{property} {}: {what}", path.display()))
+    invalid_store(&format!("{property} {}: {what}", path.display()))
+}
+
+fn invalid_store(text: &str) -> Failure {
+    Failure::config(text)
         .coded(LogCode::KeyStoreInvalid)
         .about_access()
 }
