@@ -215,7 +215,8 @@ impl TopicReader {
                 (*start, *end) = (fetched.start, fetched.end);
             }
         }
-        self.read_ranges(&starts, &ends, &attempt, cancel, |record| {
+        let scan = self.new_scan(&attempt, cancel);
+        scan.read_all(&starts, &ends, |record| {
             let anchor = Anchor {
                 offset: record.offset(),
                 digest: digest(record),

@@ -12,7 +12,7 @@ use rdkafka::message::BorrowedMessage;
 use rdkafka::{Message as _, Offset};
 use tokio_util::sync::CancellationToken;
 
-use super::scan::{Scan, check_cancelled, ranges};
+use super::scan::{Scan, check_cancelled};
 use super::{READ_UNCOMMITTED, read_failure};
 use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
@@ -120,7 +120,8 @@ impl TopicReader {
                 .min(ends[partition])
                 .max(0);
         }
-        self.read_ranges(&starts, &ends, &attempt, cancel, on_record)?;
+        self.new_scan(&attempt, cancel)
+            .read_all(&starts, &ends, on_record)?;
         let scanned = |(partition, log_start): (TopicPartition, i64)| ScannedPartition {
             log_start,
             from: starts[&partition],
@@ -131,20 +132,8 @@ impl TopicReader {
         Ok(list(Offset::Beginning)?.into_iter().map(scanned).collect())
     }
 
-    /// Creates a client only if there is something to fetch.
-    pub(super) fn read_ranges(
-        &self,
-        starts: &Offsets,
-        ends: &Offsets,
-        attempt: &str,
-        cancel: &CancellationToken,
-        on_record: impl FnMut(&BorrowedMessage<'_>),
-    ) -> Result<(), Failure> {
-        let ranges = ranges(starts, ends);
-        if ranges.is_empty() {
-            return Ok(());
-        }
-        Scan::new(&self.settings, &[GROUP], attempt, cancel)?.read_all(ranges, on_record)
+    pub(super) fn new_scan<'a>(&self, attempt: &'a str, cancel: &'a CancellationToken) -> Scan<'a> {
+        Scan::new(&self.settings, &[GROUP], attempt, cancel)
     }
 
     /// The high watermarks of those `topics` that exist.
@@ -180,18 +169,17 @@ impl TopicReader {
         let wanted: BTreeSet<_> = partitions.iter().collect();
         existing.retain(|partition| wanted.contains(partition));
         let list = |at| self.list(&existing, at, &attempt);
-        let ranges = ranges(&list(Offset::Beginning)?, &list(Offset::End)?);
+        let starts = list(Offset::Beginning)?;
+        let ends = list(Offset::End)?;
         let mut timestamps = BTreeMap::new();
-        if ranges.is_empty() {
-            return Ok(timestamps);
-        }
         let overrides = [
             GROUP,
             READ_UNCOMMITTED,
             ("max.partition.fetch.bytes", "65536"),
         ];
         let never = CancellationToken::new();
-        Scan::new(&self.settings, &overrides, &attempt, &never)?.read(ranges, &mut |record| {
+        let scan = Scan::new(&self.settings, &overrides, &attempt, &never);
+        scan.read(&starts, &ends, &mut |record| {
             let partition = (record.topic().to_owned(), record.partition());
             timestamps.extend(record.timestamp().to_millis().map(|ms| (partition, ms)));
             ControlFlow::Break(())
@@ -243,12 +231,8 @@ impl TopicReader {
         for (partition, start) in &mut starts {
             *start = (ends[partition] - counts[partition]).max(*start);
         }
-        let ranges = ranges(&starts, &ends);
-        if ranges.is_empty() {
-            return Ok(());
-        }
-        Scan::new(&self.settings, &[GROUP, READ_UNCOMMITTED], &attempt, cancel)?
-            .read_all(ranges, on_record)
+        Scan::new(&self.settings, &[GROUP, READ_UNCOMMITTED], &attempt, cancel)
+            .read_all(&starts, &ends, on_record)
     }
 
     /// The partitions of those `topics` that exist. Fails if an ACL is missing: a fetch would not
@@ -321,13 +305,9 @@ pub(crate) fn scan_ranges(
     cancel: &CancellationToken,
     mut on_record: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
 ) -> Result<(), Failure> {
-    let ranges = ranges(starts, ends);
-    if ranges.is_empty() {
-        return Ok(());
-    }
     let isolation = settings.get("isolation.level").unwrap_or("read_committed");
     let overrides = [GROUP, ("isolation.level", isolation)];
-    Scan::new(settings, &overrides, attempt, cancel)?.read(ranges, &mut on_record)
+    Scan::new(settings, &overrides, attempt, cancel).read(starts, ends, &mut on_record)
 }
 
 pub(super) fn topic_failure(topic: &TopicDescription, code: Code) -> Failure {

@@ -10,7 +10,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Message as _};
 use tokio_util::sync::CancellationToken;
 
-use super::scan::{Scan, ranges};
+use super::scan::Scan;
 use super::{IfMissing, ReadEnd, ScanStart, ScannedPartition, StateReader, TopicReader};
 use crate::common::error::{Class, Failure};
 use crate::common::record::wall_clock_ms;
@@ -238,11 +238,9 @@ fn deleted_records_show_in_the_log_start_and_the_first_timestamp() {
     let at = |offset| partitions.iter().map(|it| (it.clone(), offset)).collect();
     let cancel = CancellationToken::new();
     let mut offsets = Vec::new();
-    let late = Scan::new(&settings, &[("group.id", "test")], "read", &cancel).unwrap();
-    late.read_all(ranges(&at(2), &at(10)), |record| {
-        offsets.push(record.offset())
-    })
-    .unwrap();
+    let late = Scan::new(&settings, &[("group.id", "test")], "read", &cancel);
+    late.read_all(&at(2), &at(10), |record| offsets.push(record.offset()))
+        .unwrap();
     assert_eq!(offsets, [8, 9]);
 
     let asked = [&partitions[..], &[(random::name("absent"), 0)]].concat();

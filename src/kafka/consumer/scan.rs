@@ -48,14 +48,14 @@ const PREFETCH: [(&str, &str); 5] = [
 pub(super) type OnRecord<'a> = dyn FnMut(&BorrowedMessage<'_>) -> ControlFlow<()> + 'a;
 
 /// The offsets of a partition that remain to be read.
-pub(super) struct Range {
+struct Range {
     partition: TopicPartition,
     next: i64,
     end: i64,
 }
 
 /// The non-empty ranges, sorted by partition.
-pub(super) fn ranges(starts: &Offsets, ends: &Offsets) -> Vec<Range> {
+fn ranges(starts: &Offsets, ends: &Offsets) -> Vec<Range> {
     let range = |(partition, &next): (&TopicPartition, &i64)| {
         let end = *ends.get(partition).filter(|end| **end > next)?;
         let partition = partition.clone();
@@ -71,36 +71,34 @@ pub(super) fn ranges(starts: &Offsets, ends: &Offsets) -> Vec<Range> {
 /// One scan. Its client is not reused, because a position could outlast its assignment.
 pub(super) struct Scan<'a> {
     settings: Settings,
-    /// Becomes the consumer once it has listed the offsets for the first pass.
-    client: Inspector,
     attempt: &'a str,
     cancel: &'a CancellationToken,
 }
 
 impl<'a> Scan<'a> {
-    /// Connects in the background. `overrides` are librdkafka properties, among them `group.id`.
+    /// `overrides` are librdkafka properties, among them `group.id`.
     pub(super) fn new(
         settings: &Settings,
         overrides: &[(&str, &str)],
         attempt: &'a str,
         cancel: &'a CancellationToken,
-    ) -> Result<Self, Failure> {
-        let settings = settings.for_reader(PREFETCH.iter().chain(overrides).copied());
-        Ok(Self {
-            client: Inspector::unshared(&settings)?,
-            settings,
+    ) -> Self {
+        Self {
+            settings: settings.for_reader(PREFETCH.iter().chain(overrides).copied()),
             attempt,
             cancel,
-        })
+        }
     }
 
-    /// Passes every record in `ranges` to `on_record`, in order per partition. Blocks.
+    /// Passes every record from `starts` up to `ends` to `on_record`, in order per partition. Creates a client only
+    /// if there is something to fetch. Blocks.
     pub(super) fn read_all(
         self,
-        ranges: Vec<Range>,
+        starts: &Offsets,
+        ends: &Offsets,
         mut on_record: impl FnMut(&BorrowedMessage<'_>),
     ) -> Result<(), Failure> {
-        self.read(ranges, &mut |record| {
+        self.read(starts, ends, &mut |record| {
             on_record(record);
             ControlFlow::Continue(())
         })
@@ -109,16 +107,20 @@ impl<'a> Scan<'a> {
     /// As [`Scan::read_all`]. A `Break` skips the rest of the record's partition.
     pub(super) fn read(
         self,
-        mut ranges: Vec<Range>,
+        starts: &Offsets,
+        ends: &Offsets,
         on_record: &mut OnRecord<'_>,
     ) -> Result<(), Failure> {
+        let mut ranges = ranges(starts, ends);
         if ranges.is_empty() {
             return Ok(());
         }
         let attempt = self.attempt;
         let cancel = self.cancel;
-        wait_for_open_transactions(&self.client, &ranges, attempt, cancel)?;
-        let consumer = self.client.into_consumer()?;
+        // Becomes the consumer once it has listed the offsets for the first pass.
+        let client = Inspector::unshared(&self.settings)?;
+        wait_for_open_transactions(&client, &ranges, attempt, cancel)?;
+        let consumer = client.into_consumer()?;
         // Most scans have one pass, and so need no second client.
         let mut lookup = None;
         let mut waiting = Vec::new();

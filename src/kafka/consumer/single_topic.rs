@@ -9,7 +9,7 @@ use rdkafka::message::BorrowedMessage;
 use tokio_util::sync::CancellationToken;
 
 use super::READ_UNCOMMITTED;
-use super::scan::{OnRecord, Scan, ranges};
+use super::scan::{OnRecord, Scan};
 use crate::common::error::Failure;
 use crate::config::KafkaProperties;
 use crate::kafka::{Inspector, KeyPartitioner, Offsets, Role, Settings, TopicPartition};
@@ -196,15 +196,12 @@ impl StateReader {
     }
 
     fn read_from(&self, starts: &Offsets, on_record: &mut OnRecord<'_>) -> Result<(), Failure> {
-        let ranges = ranges(starts, &self.ends);
-        if ranges.is_empty() {
-            return Ok(());
-        }
         let never = CancellationToken::new();
         let mut overrides = vec![("group.id", self.group.as_str()), PREFETCH];
         if self.read_end == ReadEnd::Uncommitted {
             overrides.push(READ_UNCOMMITTED);
         }
-        Scan::new(&self.settings, &overrides, &self.attempt, &never)?.read(ranges, on_record)
+        Scan::new(&self.settings, &overrides, &self.attempt, &never)
+            .read(starts, &self.ends, on_record)
     }
 }
