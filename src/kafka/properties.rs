@@ -23,8 +23,10 @@ const REFRESH_INTERVAL: &str = "topic.metadata.refresh.interval.ms";
 
 /// How a Java property is translated.
 enum Rule {
+    /// librdkafka has it with the same name and meaning.
+    Same,
     /// librdkafka has it under this name with the same meaning.
-    Same(&'static str),
+    Renamed(&'static str),
     /// Skipped without a message: it does not affect delivery, or is read elsewhere.
     Skip,
     /// Has no effect; a notice gives this reason.
@@ -34,36 +36,32 @@ enum Rule {
 }
 
 use Role::{Consumer, Producer};
-use Rule::{Convert, NoEffect, Same, Skip};
+use Rule::{Convert, NoEffect, Renamed, Same, Skip};
 
 /// The Java name, the only role it applies to (`None` for all), and its rule.
 const RULES: &[(&str, Option<Role>, Rule)] = &[
-    ("bootstrap.servers", None, Same("bootstrap.servers")),
-    ("client.id", None, Same("client.id")),
+    ("bootstrap.servers", None, Same),
+    ("client.id", None, Same),
     ("client.dns.lookup", None, Convert(dns_lookup)),
-    ("client.rack", Some(Consumer), Same("client.rack")),
+    ("client.rack", Some(Consumer), Same),
     ("connections.max.idle.ms", None, Convert(max_idle)),
-    ("reconnect.backoff.ms", None, Same("reconnect.backoff.ms")),
+    ("reconnect.backoff.ms", None, Same),
     // `Settings::translate` handles the maximum backoffs.
     ("reconnect.backoff.max.ms", None, Skip),
-    ("retry.backoff.ms", None, Same("retry.backoff.ms")),
+    ("retry.backoff.ms", None, Same),
     ("retry.backoff.max.ms", None, Skip),
     ("request.timeout.ms", None, Convert(request_timeout)),
-    (
-        "socket.connection.setup.timeout.ms",
-        None,
-        Same("socket.connection.setup.timeout.ms"),
-    ),
+    ("socket.connection.setup.timeout.ms", None, Same),
     ("socket.connection.setup.timeout.max.ms", None, Skip),
-    ("send.buffer.bytes", None, Convert(send_buffer)),
-    ("receive.buffer.bytes", None, Convert(receive_buffer)),
+    ("send.buffer.bytes", None, Convert(socket_buffer)),
+    ("receive.buffer.bytes", None, Convert(socket_buffer)),
     ("metadata.max.age.ms", None, Convert(metadata_age)),
     (REFRESH_INTERVAL, None, Convert(refresh_interval)),
     ("metadata.max.idle.ms", None, Skip),
     ("metadata.recovery.strategy", None, Skip),
     ("metadata.recovery.rebootstrap.trigger.ms", None, Skip),
     ("default.api.timeout.ms", None, Skip),
-    ("enable.metrics.push", None, Same("enable.metrics.push")),
+    ("enable.metrics.push", None, Same),
     ("acks", Some(Producer), Convert(acks)),
     ("batch.size", Some(Producer), Convert(batch_size)),
     (
@@ -71,25 +69,25 @@ const RULES: &[(&str, Option<Role>, Rule)] = &[
         Some(Producer),
         NoEffect("memory is bounded by walpost's own limits"),
     ),
-    ("compression.type", Some(Producer), Same("compression.type")),
+    ("compression.type", Some(Producer), Same),
     (
         "compression.gzip.level",
         Some(Producer),
-        Same("compression.level"),
+        Renamed("compression.level"),
     ),
     (
         "compression.lz4.level",
         Some(Producer),
-        Same("compression.level"),
+        Renamed("compression.level"),
     ),
     (
         "compression.zstd.level",
         Some(Producer),
-        Same("compression.level"),
+        Renamed("compression.level"),
     ),
     ("delivery.timeout.ms", Some(Producer), Skip),
     ("enable.idempotence", Some(Producer), Convert(idempotence)),
-    ("linger.ms", Some(Producer), Same("linger.ms")),
+    ("linger.ms", Some(Producer), Same),
     ("max.block.ms", Some(Producer), Skip),
     (
         "max.in.flight.requests.per.connection",
@@ -128,48 +126,28 @@ const RULES: &[(&str, Option<Role>, Rule)] = &[
     ("value.serializer", Some(Producer), Skip),
     ("key.deserializer", None, Skip),
     ("value.deserializer", None, Skip),
-    ("group.id", Some(Consumer), Same("group.id")),
-    (
-        "group.instance.id",
-        Some(Consumer),
-        Same("group.instance.id"),
-    ),
+    ("group.id", Some(Consumer), Same),
+    ("group.instance.id", Some(Consumer), Same),
     ("auto.offset.reset", Some(Consumer), Convert(offset_reset)),
-    ("isolation.level", Some(Consumer), Same("isolation.level")),
-    (
-        "session.timeout.ms",
-        Some(Consumer),
-        Same("session.timeout.ms"),
-    ),
-    (
-        "heartbeat.interval.ms",
-        Some(Consumer),
-        Same("heartbeat.interval.ms"),
-    ),
-    (
-        "max.poll.interval.ms",
-        Some(Consumer),
-        Same("max.poll.interval.ms"),
-    ),
+    ("isolation.level", Some(Consumer), Same),
+    ("session.timeout.ms", Some(Consumer), Same),
+    ("heartbeat.interval.ms", Some(Consumer), Same),
+    ("max.poll.interval.ms", Some(Consumer), Same),
     ("max.poll.records", Some(Consumer), Skip),
-    ("fetch.min.bytes", Some(Consumer), Same("fetch.min.bytes")),
+    ("fetch.min.bytes", Some(Consumer), Same),
     (
         "fetch.max.wait.ms",
         Some(Consumer),
-        Same("fetch.wait.max.ms"),
+        Renamed("fetch.wait.max.ms"),
     ),
-    ("fetch.max.bytes", Some(Consumer), Same("fetch.max.bytes")),
-    (
-        "max.partition.fetch.bytes",
-        Some(Consumer),
-        Same("max.partition.fetch.bytes"),
-    ),
+    ("fetch.max.bytes", Some(Consumer), Same),
+    ("max.partition.fetch.bytes", Some(Consumer), Same),
     (
         "partition.assignment.strategy",
         Some(Consumer),
         Convert(assignment_strategy),
     ),
-    ("check.crcs", Some(Consumer), Same("check.crcs")),
+    ("check.crcs", Some(Consumer), Same),
     (
         "interceptor.classes",
         None,
@@ -206,7 +184,8 @@ pub(super) fn translate(name: &str, value: &str, role: Role, out: &mut Translati
             return;
         }
         match rule {
-            Same(ours) => out.set(ours, name, value),
+            Same => out.set(name, name, value),
+            Renamed(ours) => out.set(ours, name, value),
             Skip => {}
             NoEffect(why) => out.notice(format!("{name} has no effect: {why}")),
             Convert(convert) => convert(name, value, out),
@@ -292,18 +271,10 @@ fn assignment_strategy(name: &str, value: &str, out: &mut Translation) {
     out.set("partition.assignment.strategy", name, &strategies.join(","));
 }
 
-fn send_buffer(name: &str, value: &str, out: &mut Translation) {
-    socket_buffer("socket.send.buffer.bytes", name, value, out);
-}
-
-fn receive_buffer(name: &str, value: &str, out: &mut Translation) {
-    socket_buffer("socket.receive.buffer.bytes", name, value, out);
-}
-
 /// Sets a socket buffer size. The system default is -1 in Java and 0 in librdkafka.
-fn socket_buffer(ours: &str, name: &str, value: &str, out: &mut Translation) {
+fn socket_buffer(name: &str, value: &str, out: &mut Translation) {
     if let Some(bytes) = parse_integer(name, value, out) {
-        out.set(ours, name, &bytes.max(0).to_string());
+        out.set(&format!("socket.{name}"), name, &bytes.max(0).to_string());
     }
 }
 
