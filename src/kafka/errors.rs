@@ -167,24 +167,9 @@ pub(crate) fn log_code(code: Code) -> LogCode {
     }
 }
 
-/// Whether the code is an authentication, TLS or authorization error. At startup that is a
-/// configuration error. Once the client has connected, it suggests a credential rotation and is
-/// retried.
-fn is_access_error(code: Code) -> bool {
-    matches!(
-        code,
-        Code::Authentication
-            | Code::SaslAuthenticationFailed
-            | Code::UnsupportedSASLMechanism
-            | Code::SSL
-            | Code::ClusterAuthorizationFailed
-            | Code::TransactionalIdAuthorizationFailed
-            | Code::GroupAuthorizationFailed
-    )
-}
-
 /// A failure with the given class and message, marked as an authentication or access error if
-/// `code` is one.
+/// `code` is one. At startup that is a configuration error. Once the client has connected, it
+/// suggests a credential rotation and is retried.
 pub(crate) fn failure_for_code(
     code: Code,
     class: Class,
@@ -196,7 +181,10 @@ pub(crate) fn failure_for_code(
             failure.about_kafka_authentication()
         }
         Code::InvalidRecord => failure.about_missing_key(),
-        _ if is_access_error(code) => failure.about_access(),
+        Code::UnsupportedSASLMechanism
+        | Code::ClusterAuthorizationFailed
+        | Code::TransactionalIdAuthorizationFailed
+        | Code::GroupAuthorizationFailed => failure.about_access(),
         _ => failure,
     }
 }
@@ -246,11 +234,8 @@ pub(crate) fn failed_with(attempt: &str, code: Code) -> Failure {
 
 /// Marks `failure` as a missing ACL if `code` is an authorization error.
 pub(crate) fn mark_missing_acl(failure: Failure, code: Code) -> Failure {
-    match code {
-        Code::TopicAuthorizationFailed
-        | Code::ClusterAuthorizationFailed
-        | Code::GroupAuthorizationFailed
-        | Code::TransactionalIdAuthorizationFailed => failure.about_rights(),
+    match log_code(code) {
+        LogCode::KafkaAclMissing => failure.about_rights(),
         _ => failure,
     }
 }
