@@ -101,24 +101,16 @@ impl PolledProducer<LoggingContext> {
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<Acknowledged, Code> {
-        self.deliver(|sender| {
+        let delivery = self.enqueue(|sender| {
             let mut record = BaseRecord::with_opaque_to(topic, sender).key(key);
             record.payload = value;
             record
-        })
-        .await
+        });
+        delivery.wait().await
     }
 
-    /// Produces the record that `record` builds and waits for its delivery report. The closure must
-    /// attach its argument as the record's delivery opaque.
-    pub(crate) async fn deliver<'r>(
-        &self,
-        record: impl FnOnce(ReportSender) -> BaseRecord<'r, [u8], [u8], ReportSender>,
-    ) -> Result<Acknowledged, Code> {
-        self.enqueue(record).wait().await
-    }
-
-    /// Queues a record without waiting for it.
+    /// Queues the record that `record` builds without waiting for it. The closure must attach its
+    /// argument as the record's delivery opaque.
     pub(crate) fn enqueue<'r>(
         &self,
         record: impl FnOnce(ReportSender) -> BaseRecord<'r, [u8], [u8], ReportSender>,
