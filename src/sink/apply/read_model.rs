@@ -95,13 +95,20 @@ pub(in crate::sink) struct Rejection {
     pub(in crate::sink) waited: Option<Box<Event<'static>>>,
 }
 
-impl From<Failure> for Box<Rejection> {
-    fn from(failure: Failure) -> Self {
-        Self::new(Rejection {
+impl Rejection {
+    /// The rejection of the batch's own event at `index`, if that is known.
+    pub(in crate::sink) fn at(index: Option<usize>, failure: Failure) -> Box<Self> {
+        Box::new(Self {
             failure,
-            index: None,
+            index,
             waited: None,
         })
+    }
+}
+
+impl From<Failure> for Box<Rejection> {
+    fn from(failure: Failure) -> Self {
+        Rejection::at(None, failure)
     }
 }
 
@@ -213,11 +220,7 @@ impl ReadModel {
         removed: &[Event<'static>],
     ) -> Result<Applied, Box<Rejection>> {
         if let Some(unfit) = needs::first_unfit(&self.db, &self.sink, events).await? {
-            return Err(Box::new(Rejection {
-                failure: unfit.failure,
-                index: Some(unfit.index),
-                waited: None,
-            }));
+            return Err(Rejection::at(Some(unfit.index), unfit.failure));
         }
         let outcome = self.apply_unchanged(changes, events, removed).await;
         let is_collision = |it: &Rejection| sqlstate(&it.failure) == Some(COLLISION);
@@ -308,11 +311,8 @@ impl ReadModel {
             return Err(failure.into());
         }
         if let Err(failure) = removed.and(adopted).and(accepted) {
-            return Err(Box::new(Rejection {
-                failure: explain_collision(failure),
-                index: suspect(&rows, events.len()),
-                waited: None,
-            }));
+            let index = suspect(&rows, events.len());
+            return Err(Rejection::at(index, explain_collision(failure)));
         }
         #[cfg(feature = "sabotage")]
         if crate::common::sabotage::is("split") {

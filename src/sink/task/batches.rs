@@ -295,11 +295,7 @@ impl Task {
     ) -> Result<(), Box<Rejection>> {
         let events = records.iter().enumerate().map(|(index, record)| {
             record.event.as_ref().map_err(|unreadable| {
-                Box::new(Rejection {
-                    failure: Failure::poison(unreadable.to_string()),
-                    index: Some(index),
-                    waited: None,
-                })
+                Rejection::at(Some(index), Failure::poison(unreadable.to_string()))
             })
         });
         let events = events.collect::<Result<Vec<_>, _>>()?;
