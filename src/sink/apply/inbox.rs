@@ -270,6 +270,12 @@ pub(super) fn remove_waiting(sink: &SinkConnector, events: &[Event<'_>]) -> Stri
     )
 }
 
+/// `texts` as an SQL expression of type `text[]`.
+pub(in crate::sink) fn text_array<'t>(texts: impl IntoIterator<Item = &'t str>) -> String {
+    let literals: Vec<String> = texts.into_iter().map(literal).collect();
+    format!("ARRAY[{}]::text[]", literals.join(", "))
+}
+
 /// Those of `ids` that the sink has received, and whether each still waits for an earlier version.
 pub(in crate::sink) async fn received(
     db: &Transactional,
@@ -277,16 +283,9 @@ pub(in crate::sink) async fn received(
     ids: BTreeSet<&str>,
 ) -> Result<HashMap<String, bool>, Failure> {
     // Postgres cannot store a NUL, so no such event was accepted.
-    let ids: Vec<String> = ids
-        .into_iter()
-        .filter(|id| !id.contains('\0'))
-        .map(literal)
-        .collect();
-    let filter = format!(
-        "WHERE consumer = {} AND event_id = ANY (ARRAY[{}]::text[])",
-        literal(&sink.name),
-        ids.join(", ")
-    );
+    let ids = text_array(ids.into_iter().filter(|id| !id.contains('\0')));
+    let consumer = literal(&sink.name);
+    let filter = format!("WHERE consumer = {consumer} AND event_id = ANY ({ids})");
     let mut sql = format!("SELECT event_id, false FROM inbox {filter}");
     if sink.versions == Versions::Delta {
         sql += &format!(" UNION ALL SELECT event_id, true FROM inbox_waiting {filter}");
@@ -300,12 +299,11 @@ pub(in crate::sink) async fn applied_times(
     sink: &SinkConnector,
     ids: impl Iterator<Item = &String>,
 ) -> Result<HashMap<String, i64>, Failure> {
-    let ids: Vec<String> = ids.map(|id| literal(id)).collect();
     let sql = format!(
         "SELECT event_id, floor(extract(epoch FROM applied_at) * 1000)::bigint FROM inbox \
-         WHERE consumer = {} AND event_id = ANY (ARRAY[{}]::text[]) AND isfinite(applied_at)",
+         WHERE consumer = {} AND event_id = ANY ({}) AND isfinite(applied_at)",
         literal(&sink.name),
-        ids.join(", ")
+        text_array(ids.map(String::as_str))
     );
     Ok(db.rows(ATTEMPT, &sql).await?.into_iter().collect())
 }

@@ -9,7 +9,7 @@
 
 use tracing::info;
 
-use super::inbox::ATTEMPT;
+use super::inbox::{ATTEMPT, text_array};
 use super::read_model::{ReadModel, Rejection};
 use super::waiting;
 use crate::common::diagnostic::Step;
@@ -161,16 +161,8 @@ pub(super) async fn skip_next_gaps(
     sink: &SinkConnector,
     events: &[&Event<'_>],
 ) -> Result<(), Failure> {
-    let keys: Vec<String> = events
-        .iter()
-        .filter_map(|event| event.key.as_deref())
-        .map(literal)
-        .collect();
-    let rows = format!(
-        "{} AND aggregate = ANY (ARRAY[{}]::text[])",
-        waiting_rows(sink, ""),
-        keys.join(", ")
-    );
+    let keys = text_array(events.iter().filter_map(|event| event.key.as_deref()));
+    let rows = format!("{} AND aggregate = ANY ({keys})", waiting_rows(sink, ""));
     let repair = skip_missing_versions("", &rows);
     db.session().run(ATTEMPT, &repair).await
 }

@@ -8,13 +8,14 @@
 use serde::Deserialize;
 use tracing::debug;
 
+use super::inbox::text_array;
 use super::targets::{Reach, with_reached};
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
 use crate::common::text::some_of;
 use crate::config::SinkConnector;
-use crate::postgres::{Transactional, identifier, literal, row_security_message};
+use crate::postgres::{Transactional, identifier, row_security_message};
 
 const ATTEMPT: &str = "look for row-level security policies";
 
@@ -111,8 +112,7 @@ pub(crate) async fn explain(db: &Transactional, failure: Failure) -> Failure {
     let Some(message) = row_security_message(&failure) else {
         return failure;
     };
-    let names: Vec<String> = quoted_names(message).into_iter().map(literal).collect();
-    let condition = format!("c.relname = ANY (ARRAY[{}]::text[])", names.join(", "));
+    let condition = format!("c.relname = ANY ({})", text_array(quoted_names(message)));
     match SecuredTables::read(db, "", &condition).await {
         Ok(found) if found.tables.is_empty() => failure,
         Ok(found) => Failure::of(Class::Config, found.diagnostic())

@@ -12,7 +12,7 @@ use super::pending::PendingLetter;
 use crate::common::error::Failure;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::postgres::{Transactional, literal, sqlstate};
-use crate::sink::apply::inbox::ATTEMPT;
+use crate::sink::apply::inbox::{ATTEMPT, text_array};
 use crate::sink::consume::event::Event;
 use crate::sink::dlq::blocks::{self, Aggregate, LetterPosition};
 
@@ -74,16 +74,15 @@ pub(super) async fn predecessor_times(
             && event.version.is_some()
             && !key.contains('\0')
         {
-            keys.insert(literal(key));
+            keys.insert(&**key);
         }
     }
-    let keys: Vec<String> = keys.into_iter().collect();
     let consumer = literal(&sink.name);
     let sql = format!(
         "{PLAN}; SELECT aggregate, (extract(epoch FROM ({})) * 1000000)::bigint FROM inbox_aggregate a \
-         WHERE consumer = {consumer} AND aggregate = ANY (ARRAY[{}]::text[])",
+         WHERE consumer = {consumer} AND aggregate = ANY ({})",
         applied_at(&consumer, "a.event_id"),
-        keys.join(", ")
+        text_array(keys)
     );
     let rows: Vec<(String, Option<i64>)> = db.rows(ATTEMPT, &sql).await?;
     let times = rows
