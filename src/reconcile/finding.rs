@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::verdict::{ComparedSides, FindingClass, KeySides, VersionedState};
+use crate::common::text::counted;
 
 /// One key that differs.
 #[derive(Debug, Clone, Serialize)]
@@ -86,16 +87,9 @@ impl fmt::Display for KeyFinding {
 
 impl fmt::Display for RunTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let many = |count| if count == 1 { "" } else { "s" };
-        write!(
-            f,
-            "{} key{}, {} difference{}, {} in flight",
-            self.keys,
-            many(self.keys),
-            self.differences,
-            many(self.differences),
-            self.in_flight
-        )?;
+        let keys = counted(self.keys, "key", "keys");
+        let differences = counted(self.differences, "difference", "differences");
+        write!(f, "{keys}, {differences}, {} in flight", self.in_flight)?;
         match self.unknown {
             0 => Ok(()),
             unknown => write!(f, ", {unknown} unknown (older than the outbox cleanup)"),

@@ -22,6 +22,7 @@ use crate::common::diagnostic::Step;
 use crate::common::error::Failure;
 use crate::common::event_id::Wrapping;
 use crate::common::log::LogCode;
+use crate::common::record::wall_clock_ms;
 use crate::config::{SinkConnector, Versions};
 use crate::postgres::Transactional;
 use crate::sink::consume::event::wrapping_of;
@@ -214,10 +215,6 @@ impl Growth {
     }
 }
 
-pub(super) fn now_ms() -> i64 {
-    rdkafka::Timestamp::now().to_millis().unwrap_or(0)
-}
-
 /// The log of one partition of each topic, which has the topic's id and partition count.
 pub(super) fn by_topic(
     logs: &BTreeMap<TopicPartition, PartitionLog>,
@@ -266,9 +263,10 @@ pub(super) async fn check_tasks(
         .run_once(sink, move |client, sink| {
             let key_wrapping = wrapping_of(&sink.converters.key);
             for (name, log) in by_topic(&client.all_logs(sink)?) {
-                let Some(topic) = Growth::current(&stored, name, log, key_wrapping, now_ms())
-                    .and_then(|growth| growth.pending(name, log.topic_id))
-                    .filter(|topic| topic.cause == MergeCause::AddedPartitions)
+                let Some(topic) =
+                    Growth::current(&stored, name, log, key_wrapping, wall_clock_ms())
+                        .and_then(|growth| growth.pending(name, log.topic_id))
+                        .filter(|topic| topic.cause == MergeCause::AddedPartitions)
                 else {
                     continue;
                 };

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::history::History;
 use super::resume::resets_to;
 use super::store::{self, OffsetChanges, StoredOffsets};
-use super::{Checkpoint, Commit, PartitionLog, TopicPartition, empty_inbox, rename};
+use super::{Checkpoint, PartitionLog, TopicPartition, empty_inbox, rename};
 use crate::common::error::Failure;
 use crate::common::log::LogCode;
 use crate::config::SinkConnector;
@@ -86,12 +86,7 @@ pub(in crate::sink) fn starting_at_end<'l>(
     stored: &StoredOffsets,
     logs: &'l BTreeMap<TopicPartition, PartitionLog>,
 ) -> Vec<(&'l TopicPartition, &'l PartitionLog)> {
-    let has_run = logs.values().any(|log| {
-        matches!(
-            log.commit,
-            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
-        )
-    });
+    let has_run = logs.values().any(PartitionLog::has_checkpoint);
     if has_run || stored.has_started() || !resets_to(sink, "latest") {
         return Vec::new();
     }

@@ -230,6 +230,14 @@ pub(super) struct PartitionLog {
 }
 
 impl PartitionLog {
+    /// Whether a sink has made the commit, in this release or an earlier one.
+    fn has_checkpoint(&self) -> bool {
+        matches!(
+            self.commit,
+            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
+        )
+    }
+
     pub(super) fn mark(&self) -> Option<TopicId> {
         self.commit.as_ref()?.mark()
     }

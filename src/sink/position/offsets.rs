@@ -287,12 +287,7 @@ fn has_run(
     stored: &StoredOffsets,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> bool {
-    let has_checkpoint = logs.values().any(|log| {
-        matches!(
-            log.commit,
-            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
-        )
-    });
+    let has_checkpoint = logs.values().any(PartitionLog::has_checkpoint);
     stored.has_started()
         || stored.was_reset()
         || (has_checkpoint && sink.group() == default_group(&sink.name))

@@ -12,6 +12,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::text::some_of;
 use crate::config::SinkConnector;
+use crate::sink::growth::by_topic;
 
 /// Partitions that the error's summary lists.
 const PARTITIONS_SHOWN: usize = 20;
@@ -22,12 +23,8 @@ pub(in crate::sink) fn other_partitions(
     stored: &StoredOffsets,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> Vec<TopicPartition> {
-    let topics: BTreeMap<&str, &PartitionLog> = logs
-        .iter()
-        .map(|((topic, _), log)| (topic.as_str(), log))
-        .collect();
     let mut others = Vec::new();
-    for (topic, log) in topics {
+    for (topic, log) in by_topic(logs) {
         others.extend(partitions(topic, log).filter(|other| {
             !logs.contains_key(other) && log.replaces(valid_row(stored, other).as_ref())
         }));

@@ -339,7 +339,7 @@ impl OffsetChanges {
             key(topic_partition),
             (Some(from.to_string()), to.to_string(), false),
         );
-        self.set_history(topic_partition, to, history);
+        self.annotate(key(topic_partition) + HISTORY, to, history);
     }
 
     /// Tells other tasks that the record at `position` waits for its parent.
@@ -350,15 +350,6 @@ impl OffsetChanges {
         violation: &Violation,
     ) {
         self.annotate(key(topic_partition) + BLOCKED, position, violation);
-    }
-
-    fn set_history(
-        &mut self,
-        topic_partition: &TopicPartition,
-        position: Position,
-        history: &History,
-    ) {
-        self.annotate(key(topic_partition) + HISTORY, position, history);
     }
 
     fn annotate(&mut self, key: String, position: Position, value: &impl Serialize) {
@@ -456,7 +447,7 @@ impl OffsetChanges {
                     false,
                 ),
             );
-            self.set_history(topic_partition, with.position, history);
+            self.annotate(key(topic_partition) + HISTORY, with.position, history);
         }
         let key = start_key(topic_partition);
         let start = with.start.to_string();

@@ -7,6 +7,7 @@ use tracing::info;
 
 use super::Task;
 use crate::common::error::Failure;
+use crate::common::record::wall_clock_ms;
 use crate::config::Versions;
 use crate::sink::apply::foreign_keys::{Violation, token};
 use crate::sink::consume::assignment::{Assignment, PartitionHead};
@@ -119,7 +120,7 @@ impl Task {
         let mut begun = Vec::new();
         let mut topics = Vec::new();
         for (name, log) in growth::by_topic(logs) {
-            let mut growth = Growth::current(stored, name, log, key_wrapping, growth::now_ms());
+            let mut growth = Growth::current(stored, name, log, key_wrapping, wall_clock_ms());
             // Versions order the events too, and need no task to wait for another.
             if growth.is_none() && (sink.tasks == 1 || sink.versions == Versions::None) {
                 growth = Growth::of_first_backlog(stored, name, logs)?;
@@ -285,7 +286,7 @@ impl Task {
             && growth::stops_at_backlog(sink.tasks, sink.versions)
     }
 
-    fn read_offsets(&mut self) -> Result<StoredOffsets, Failure> {
+    pub(super) fn read_offsets(&mut self) -> Result<StoredOffsets, Failure> {
         self.reconnect_if_closed()?;
         self.block_on(StoredOffsets::read(
             self.read_model()?.db(),
@@ -373,7 +374,7 @@ impl Task {
                 );
                 self.leave_merge(assignment, &name);
             } else if let (Some(growth), Some(topic)) = (growth, pending)
-                && growth.is_known_to_producers(growth::now_ms())
+                && growth.is_known_to_producers(wall_clock_ms())
             {
                 ending.push((growth, topic));
             }

@@ -35,11 +35,7 @@ impl Task {
             return Ok(());
         }
         self.report_now(assignment);
-        self.reconnect_if_closed()?;
-        let stored = self.block_on(StoredOffsets::read(
-            self.read_model()?.db(),
-            &self.context.sink,
-        ))?;
+        let stored = self.read_offsets()?;
         if !stored.has_started() {
             return self.require_first_start(&stored);
         }
