@@ -27,7 +27,7 @@ const RECORDS_WITHOUT_IDS: usize = 8;
 
 /// Identifies a record without revealing its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "CompactFingerprint", into = "CompactFingerprint")]
+#[serde(into = "CompactFingerprint")]
 pub(in crate::sink) struct Fingerprint {
     pub(in crate::sink) offset: i64,
     pub(in crate::sink) time_ms: i64,
@@ -36,18 +36,8 @@ pub(in crate::sink) struct Fingerprint {
     pub(super) has_id: bool,
 }
 
+/// It is read back into the fields in the order of their declaration.
 type CompactFingerprint = (i64, i64, u64, bool);
-
-impl From<CompactFingerprint> for Fingerprint {
-    fn from((offset, time_ms, hash, has_id): CompactFingerprint) -> Self {
-        Self {
-            offset,
-            time_ms,
-            hash,
-            has_id,
-        }
-    }
-}
 
 impl From<Fingerprint> for CompactFingerprint {
     fn from(record: Fingerprint) -> Self {
