@@ -21,7 +21,7 @@ use super::closing::ClosingStream;
 use super::protocol::{parse_data_row, parse_row_description};
 use super::query_result::{Field, QueryResult};
 use super::row::{Cell, Column, Tuple};
-use super::socket::{Attempts, Opened, Role, Stream};
+use super::socket::{Attempts, Opened, Role, Stream, no_connection};
 use super::sqlstate::{Doing, ServerError};
 use super::watchdog::Watchdog;
 use crate::common::error::Failure;
@@ -260,15 +260,14 @@ impl Connection {
         };
         match tokio::time::timeout(WRITE_TIMEOUT, writing).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(Failure::retriable(format!("write to {}", self.peer))
-                .coded(LogCode::PostgresUnreachable)
-                .caused_by(error)),
-            Err(_) => Err(Failure::retriable(format!(
+            Ok(Err(error)) => {
+                Err(no_connection(format!("write to {}", self.peer)).caused_by(error))
+            }
+            Err(_) => Err(no_connection(format!(
                 "write to {}: timed out after {} s",
                 self.peer,
                 WRITE_TIMEOUT.as_secs()
-            ))
-            .coded(LogCode::PostgresUnreachable)),
+            ))),
         }
     }
 
@@ -294,15 +293,12 @@ impl Connection {
     fn check_read(&self, filled: Result<bool, ReadError>) -> Result<(), Failure> {
         match filled {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Failure::retriable(format!(
+            Ok(false) => Err(no_connection(format!(
                 "read from {}: the server closed the connection",
                 self.peer
-            ))
-            .coded(LogCode::PostgresUnreachable)),
+            ))),
             Err(ReadError::Io(error)) => {
-                Err(Failure::retriable(format!("read from {}", self.peer))
-                    .coded(LogCode::PostgresUnreachable)
-                    .caused_by(error))
+                Err(no_connection(format!("read from {}", self.peer)).caused_by(error))
             }
             Err(error) => Err(malformed(error)),
         }

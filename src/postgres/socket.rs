@@ -311,19 +311,21 @@ async fn within<T>(
     let limit = db.connect_timeout / hosts;
     match tokio::time::timeout(limit, attempt).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(Failure::retriable(format!(
+        Err(_) => Err(no_connection(format!(
             "connect to {host}: timed out after {} ms (connection.validation.timeout.ms)",
             limit.as_millis()
-        ))
-        .coded(LogCode::PostgresUnreachable)),
+        ))),
     }
 }
 
 fn connect_failure(host: &Host, error: io::Error) -> Failure {
     let attempt = format!("connect to {host} (database.hostname and database.port)");
-    Failure::retriable(attempt)
-        .coded(LogCode::PostgresUnreachable)
-        .caused_by(error)
+    no_connection(attempt).caused_by(error)
+}
+
+/// The server cannot be reached, or no longer.
+pub(super) fn no_connection(text: String) -> Failure {
+    Failure::retriable(text).coded(LogCode::PostgresUnreachable)
 }
 
 /// The host once for each of its addresses.
@@ -352,11 +354,7 @@ async fn open_stream(
     host: &Host,
     encryption: Encryption,
 ) -> Result<(Stream, Option<Vec<u8>>), Failure> {
-    let reach = |error| {
-        Failure::retriable(format!("connect to {host}"))
-            .coded(LogCode::PostgresUnreachable)
-            .caused_by(error)
-    };
+    let reach = |error| no_connection(format!("connect to {host}")).caused_by(error);
     let Some(address) = host.address else {
         let stream = UnixStream::connect(host.to_string()).await;
         let stream = stream.map_err(|error| connect_failure(host, error))?;
