@@ -64,7 +64,7 @@ pub(crate) use group::{ConsumerGroup, PartitionRange};
 use inspect::ANY_TOPIC;
 pub(crate) use inspect::{
     BrokerSettings, CommittedOffset, Inspector, Leaders, Offsets, RequestError, TopicPartition,
-    TopicSettings, find_topic, leaders_of, list_topics, partition_counts, partition_list,
+    TopicSettings, find_topic, leaders_of, list_topics, numbered, partition_counts, partition_list,
     partitions_of, ping, spawn_detached,
 };
 pub(crate) use outage::{no_broker_answers, plain_error};

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::reader::{TopicReader, describe_attempt, topic_failure};
 use super::scan::check_cancelled;
 use crate::common::error::Failure;
+use crate::kafka::numbered;
 
 /// How many offsets before the end of a skipped partition to look for its anchor. Transaction markers take
 /// offsets too.
@@ -201,8 +202,7 @@ impl TopicReader {
                 }
                 Some(topic) => {
                     cursor.topic_id = topic.id;
-                    let numbers = (0..).take(topic.leaders.len());
-                    partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
+                    partitions.extend(numbered(&topic.name, topic.leaders.len()));
                     TopicChange::Grown
                 }
             };

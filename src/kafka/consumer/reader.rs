@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
 use crate::common::text::and_more;
 use crate::config::KafkaProperties;
-use crate::kafka::{Inspector, Offsets, Role, Settings, TopicPartition};
+use crate::kafka::{Inspector, Offsets, Role, Settings, TopicPartition, numbered};
 
 /// librdkafka fetches only with a group id. The group is never joined.
 const GROUP: (&str, &str) = ("group.id", "walpost-reader");
@@ -150,8 +150,7 @@ impl TopicReader {
         let attempt = describe_attempt(&topics);
         let mut partitions = Vec::new();
         for topic in self.described_topics(&topics, &attempt)? {
-            let numbers = (0..).take(topic.leaders.len());
-            partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
+            partitions.extend(numbered(&topic.name, topic.leaders.len()));
         }
         let ends = self.list(&partitions, Offset::End, &attempt)?;
         Ok(ends.values().any(|end| *end > 0))
@@ -244,8 +243,7 @@ impl TopicReader {
     ) -> Result<Vec<TopicPartition>, Failure> {
         let mut partitions = Vec::new();
         for topic in self.readable_topics(topics, attempt)? {
-            let numbers = (0..).take(topic.leaders.len());
-            partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
+            partitions.extend(numbered(&topic.name, topic.leaders.len()));
         }
         Ok(partitions)
     }

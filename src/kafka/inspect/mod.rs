@@ -31,7 +31,7 @@ pub(super) use crate::common::foreign::ANY_TOPIC;
 pub(crate) use metadata::{
     Leaders, find_topic, leaders_of, list_topics, partition_counts, partitions_of, ping,
 };
-pub(crate) use offsets::{CommittedOffset, Offsets, TopicPartition, partition_list};
+pub(crate) use offsets::{CommittedOffset, Offsets, TopicPartition, numbered, partition_list};
 pub(crate) use retry::RequestError;
 pub(crate) use settings::{BrokerSettings, TopicSettings};
 

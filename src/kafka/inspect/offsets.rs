@@ -17,6 +17,13 @@ pub(crate) type TopicPartition = (String, i32);
 /// An offset for each partition.
 pub(crate) type Offsets = BTreeMap<TopicPartition, i64>;
 
+/// The partitions of a topic that has `count` of them.
+pub(crate) fn numbered(topic: &str, count: usize) -> impl Iterator<Item = TopicPartition> {
+    (0..)
+        .take(count)
+        .map(move |number| (topic.to_owned(), number))
+}
+
 /// A `TopicPartitionList` with the offset `at` for each partition.
 pub(crate) fn partition_list<'p>(
     partitions: impl IntoIterator<Item = &'p TopicPartition>,

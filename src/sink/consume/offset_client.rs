@@ -13,7 +13,7 @@ use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
 use crate::common::log::LogCode;
 use crate::config::{SinkConnector, Topics};
-use crate::kafka::{Inspector, failed, failed_with, partition_list, partitions_of};
+use crate::kafka::{Inspector, failed, failed_with, numbered, partition_list, partitions_of};
 use crate::sink::position::store::StoredOffsets;
 use crate::sink::position::{Commit, PartitionLog, TopicId, TopicPartition};
 
@@ -127,10 +127,8 @@ impl OffsetClient {
         let names = names.iter().map(String::as_str).collect();
         let described = self.inspector.describe_topics(&names, true);
         for topic in described.map_err(|error| error.failure(DESCRIBE))? {
-            let numbers = (0..).take(topic.leaders.len());
-            access
-                .partitions
-                .extend(numbers.map(|number| (topic.name.clone(), number)));
+            let partitions = numbered(&topic.name, topic.leaders.len());
+            access.partitions.extend(partitions);
             match topic.error {
                 Code::TopicAuthorizationFailed => access.denied.push(topic.name),
                 Code::NoError if topic.is_read_denied => access.denied.push(topic.name),

@@ -24,6 +24,7 @@ use crate::common::event_id::Wrapping;
 use crate::common::log::LogCode;
 use crate::common::record::wall_clock_ms;
 use crate::config::{SinkConnector, Versions};
+use crate::kafka::numbered;
 use crate::postgres::Transactional;
 use crate::sink::consume::event::wrapping_of;
 use crate::sink::consume::offset_client::OffsetClient;
@@ -77,9 +78,7 @@ pub(super) struct GrownTopic {
 
 impl GrownTopic {
     pub(super) fn topic_partitions(&self) -> impl Iterator<Item = TopicPartition> {
-        (0..)
-            .take(self.partitions)
-            .map(|number| (self.name.clone(), number))
+        numbered(&self.name, self.partitions)
     }
 
     /// The offset before which the database has applied a partition's records.

@@ -12,6 +12,7 @@ use crate::common::error::Failure;
 use crate::common::log::{LogCode, warn};
 use crate::common::text::some_of;
 use crate::config::SinkConnector;
+use crate::kafka::numbered;
 use crate::sink::growth::by_topic;
 
 /// Partitions that the error's summary lists.
@@ -25,7 +26,7 @@ pub(in crate::sink) fn other_partitions(
 ) -> Vec<TopicPartition> {
     let mut others = Vec::new();
     for (topic, log) in by_topic(logs) {
-        others.extend(partitions(topic, log).filter(|other| {
+        others.extend(numbered(topic, log.partitions).filter(|other| {
             !logs.contains_key(other) && log.replaces(valid_row(stored, other).as_ref())
         }));
     }
@@ -99,7 +100,7 @@ fn has_deciding_partition(
     log: &PartitionLog,
     reasons: &BTreeMap<TopicPartition, Reason>,
 ) -> bool {
-    partitions(topic, log).any(|other| {
+    numbered(topic, log.partitions).any(|other| {
         if valid_row(stored, &other).is_some_and(|row| !log.replaces(Some(&row))) {
             return true;
         }
@@ -108,12 +109,6 @@ fn has_deciding_partition(
             None => !stored.history(&other).records.is_empty(),
         }
     })
-}
-
-fn partitions(topic: &str, log: &PartitionLog) -> impl Iterator<Item = TopicPartition> {
-    (0..)
-        .take(log.partitions)
-        .map(move |number| (topic.to_owned(), number))
 }
 
 /// The partition's owner reports an invalid row.
