@@ -71,6 +71,15 @@ impl Settings {
         }
     }
 
+    /// Properties whose placeholders stay unresolved. The last of a name applies.
+    pub(super) fn plain(origin: &str, pairs: impl IntoIterator<Item = (String, String)>) -> Self {
+        let mut settings = Self::new(origin);
+        for (name, value) in pairs {
+            settings.put(Setting::plain(origin, name, value));
+        }
+        settings
+    }
+
     /// Adds a setting, replacing one of the same name.
     pub(super) fn put(&mut self, setting: Setting) {
         self.by_name.insert(setting.name.clone(), setting);

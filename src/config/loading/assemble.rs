@@ -9,7 +9,7 @@ use crate::config::check::unknown::Unknown;
 use crate::config::check::{self, differences, overrides, pitfalls, unenforceable};
 use crate::config::connector::{is_debezium, is_reconciliation, is_sink};
 use crate::config::problem::{Findings, Notice, Problem};
-use crate::config::settings::{Setting, Settings};
+use crate::config::settings::Settings;
 use crate::config::validated::{Connector, SourceConnector, Worker};
 use crate::config::{WorkerPairs, reconcile, sink, source, worker};
 
@@ -88,15 +88,8 @@ pub(crate) fn source_from_pairs(
     pairs: Vec<(String, String)>,
     worker: &WorkerPairs,
 ) -> Result<SourceConnector, Vec<Problem>> {
-    let settings = |origin: &str, pairs: Vec<(String, String)>| {
-        let mut settings = Settings::new(origin);
-        for (name, value) in pairs {
-            settings.put(Setting::plain(origin, name, value));
-        }
-        settings
-    };
-    let worker = settings("worker", worker.0.clone());
-    let mut connector = settings(origin, pairs);
+    let worker = Settings::plain("worker", worker.0.clone());
+    let mut connector = Settings::plain(origin, pairs);
     legacy::upgrade(
         &mut connector,
         std::slice::from_ref(&worker),

@@ -28,8 +28,8 @@ pub(crate) struct EffectiveConfig {
 impl EffectiveConfig {
     /// `worker` holds the worker's layers, the weakest first.
     pub(super) fn new(worker: &[(String, Pairs)], connector: &Pairs, clustered: bool) -> Self {
-        let worker = settings(worker.iter().flat_map(|(_, pairs)| pairs));
-        let mut own = settings(connector.iter());
+        let worker = Settings::plain("", worker.iter().flat_map(|(_, pairs)| pairs.clone()));
+        let mut own = Settings::plain("", connector.clone());
         let layers = std::slice::from_ref(&worker);
         legacy::upgrade(&mut own, layers, clustered, &mut Findings::default());
         own.take(|name| clustered && belongs_to_worker(name));
@@ -67,12 +67,6 @@ impl EffectiveConfig {
 
 fn is_source(settings: &Settings) -> bool {
     !is_sink(settings) && !is_reconciliation(settings)
-}
-
-fn settings<'a>(pairs: impl Iterator<Item = &'a (String, String)>) -> Settings {
-    let mut settings = Settings::new("");
-    pairs.for_each(|(name, value)| settings.put(Setting::plain("", name.clone(), value.clone())));
-    settings
 }
 
 fn masked(settings: &Settings) -> Pairs {

@@ -10,7 +10,7 @@ use crate::config::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLAS
 use crate::config::placeholder::replace_placeholders;
 use crate::config::problem::{salt_start, without_salt};
 use crate::config::properties::{Kind, families};
-use crate::config::settings::{Setting, Settings};
+use crate::config::settings::Settings;
 
 /// What stands before the settings of Kafka producers and consumers in a connector's file.
 pub(in crate::config) const CLIENT_PREFIXES: [&str; 4] = [
@@ -44,11 +44,7 @@ impl Properties {
 
     /// With its placeholders unresolved.
     pub(in crate::config) fn as_settings(&self) -> Settings {
-        let mut settings = Settings::new("");
-        for (name, value) in &self.0 {
-            settings.put(Setting::plain("", name.clone(), value.clone()));
-        }
-        settings
+        Settings::plain("", self.0.clone())
     }
 
     /// Whether it is one of walpost's own classes, or Debezium's Postgres connector with the Event Router.

@@ -25,10 +25,7 @@ const SECRET_OPTIONS: [&str; 6] = [
 ];
 
 pub(super) fn comparable(pairs: &Pairs) -> Comparable {
-    let mut settings = Settings::new("");
-    for (name, value) in pairs {
-        settings.put(Setting::plain("", name.clone(), value.clone()));
-    }
+    let settings = Settings::plain("", pairs.clone());
     settings
         .iter()
         .map(|setting| (setting.name.clone(), parts(&settings, setting)))
