@@ -118,6 +118,11 @@ impl Settings {
         self.by_name.get(name).map(|setting| setting.value.as_str())
     }
 
+    /// Whether `name` has a value that is not blank.
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| !value.trim().is_empty())
+    }
+
     /// The settings below `prefix`, each with the rest of its name.
     pub(super) fn below<'a>(
         &'a self,
@@ -184,6 +189,11 @@ impl View<'_> {
     /// The value as configured.
     pub(super) fn configured(&self, name: &str) -> Option<&str> {
         self.settings.get(&self.full(name))
+    }
+
+    /// Whether `name` is configured, and not blank.
+    pub(super) fn is_set(&self, name: &str) -> bool {
+        self.settings.is_set(&self.full(name))
     }
 
     /// The configured values below `prefix`, each with the rest of its name.

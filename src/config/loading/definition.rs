@@ -562,10 +562,7 @@ fn require(settings: &Settings, names: &[&str], findings: &mut Findings) {
         return;
     }
     for name in names {
-        if settings
-            .get(name)
-            .is_none_or(|value| value.trim().is_empty())
-        {
+        if !settings.is_set(name) {
             findings.problem(settings.origin(), name, "is required");
         }
     }

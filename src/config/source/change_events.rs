@@ -94,9 +94,7 @@ impl ChangeEvents {
             },
             signals: SignalTable::read(&view, tables, findings),
             chunk_rows: view.number("incremental.snapshot.chunk.size"),
-            is_chunk_size_set: view
-                .configured("incremental.snapshot.chunk.size")
-                .is_some_and(|size| !size.trim().is_empty()),
+            is_chunk_size_set: view.is_set("incremental.snapshot.chunk.size"),
             tombstones: view.flag("tombstones.on.delete"),
             skips_unchanged: view.flag("skip.messages.without.change"),
             is_placeholder_set: view.configured("unavailable.value.placeholder").is_some(),

@@ -174,12 +174,7 @@ fn refuse_contradictions(settings: &Settings, findings: &mut Findings) {
     for stem in ["schema", "table", "column", "message.prefix"] {
         let include = format!("{stem}.include.list");
         let exclude = format!("{stem}.exclude.list");
-        let given = |name: &str| {
-            settings
-                .get(name)
-                .is_some_and(|text| !text.trim().is_empty())
-        };
-        if given(&include) && given(&exclude) {
+        if settings.is_set(&include) && settings.is_set(&exclude) {
             findings.problem(
                 settings.origin(),
                 &exclude,
@@ -264,11 +259,7 @@ fn tables(
         "schema.include.list",
     ]
     .iter()
-    .any(|name| {
-        settings
-            .get(name)
-            .is_some_and(|text| !text.trim().is_empty())
-    });
+    .any(|name| settings.is_set(name));
     let needs_list = !transforms.iter().any(decodes) && !ChangeEvents::is_enabled(settings);
     if needs_list && !filter.has_lists() && !given {
         findings.problem(

@@ -26,14 +26,14 @@ pub(crate) enum AutomaticRecovery {
 
 impl AutomaticRecovery {
     pub(in crate::config) fn is_required(settings: &Settings) -> bool {
-        is_set(settings, GAP_STRATEGY) && settings.view("", &OWN).choice(GAP_STRATEGY) == "recover"
+        settings.is_set(GAP_STRATEGY) && settings.view("", &OWN).choice(GAP_STRATEGY) == "recover"
     }
 
     fn read(settings: &Settings) -> Self {
         let snapshots_gaps = settings.view("", &CONNECTOR).choice("snapshot.mode") == "when_needed";
         if Self::is_required(settings) {
             Self::Required
-        } else if is_set(settings, GAP_STRATEGY)
+        } else if settings.is_set(GAP_STRATEGY)
             || ChangeEvents::is_enabled(settings)
             || snapshots_gaps
         {
@@ -115,13 +115,7 @@ impl RecoveryOptions {
 }
 
 pub(in crate::config) fn sets_verify_interval(settings: &Settings) -> bool {
-    is_set(settings, VERIFY_INTERVAL)
-}
-
-fn is_set(settings: &Settings, property: &str) -> bool {
-    settings
-        .get(property)
-        .is_some_and(|value| !value.trim().is_empty())
+    settings.is_set(VERIFY_INTERVAL)
 }
 
 /// The options of converters are left out, since they include secrets.

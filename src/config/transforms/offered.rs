@@ -163,10 +163,7 @@ static OFFERED: &[Offered] = &[
         columns: Columns::KeepNames { listed_in: &[] },
         read: |view, findings| {
             // Legal, and hardly what anybody wants.
-            if view
-                .configured("predicate")
-                .is_none_or(|name| name.trim().is_empty())
-            {
+            if !view.is_set("predicate") {
                 view.notice(
                     "type",
                     "a Filter without a predicate drops every record",

@@ -69,11 +69,9 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Unwrap {
 }
 
 fn delete_handling(view: &View<'_>, findings: &mut Findings) -> (DeleteHandling, bool) {
-    let is_set = |name: &&str| {
-        view.configured(name)
-            .is_some_and(|it| !it.trim().is_empty())
-    };
-    let mut old = [OLD_MODE, DROP_TOMBSTONES].into_iter().filter(is_set);
+    let mut old = [OLD_MODE, DROP_TOMBSTONES]
+        .into_iter()
+        .filter(|name| view.is_set(name));
     if let Some((_, handling)) = MODES.iter().find(|(mode, _)| *mode == view.choice(MODE)) {
         for name in old {
             view.notice(name, format!("has no effect: {MODE} is set"), findings);
