@@ -233,6 +233,11 @@ impl View<'_> {
         Some(self.text(name)).filter(|text| !text.trim().is_empty())
     }
 
+    /// As [`View::optional`], and trimmed, as Connect trims the options of its own transforms.
+    pub(super) fn trimmed(&self, name: &str) -> Option<String> {
+        self.optional(name).map(|text| text.trim().to_owned())
+    }
+
     fn parsed<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         self.configured(name)
             .and_then(|text| parse(text).ok())

@@ -38,7 +38,6 @@ const ID_HANDLERS: [(&str, usize); 4] = [
 
 pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -> AvroConverter {
     let view = settings.view(prefix, &APICURIO_AVRO);
-    let text = |name| view.optional(name).map(|text| text.trim().to_owned());
     let registry = access(settings, &view, findings);
     registry::warn_if_unencrypted(settings, &registry, findings);
     let v3 = match view.choice(URL_VERSION) {
@@ -56,9 +55,9 @@ pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -
         registry,
         framing: framing(&view, v3, findings),
         subject: subject.unwrap_or(SubjectStrategy::TopicAndSide),
-        group: text("apicurio.registry.artifact.group-id"),
-        artifact: text("apicurio.registry.artifact.artifact-id"),
-        selection: match text("apicurio.registry.artifact.version") {
+        group: view.trimmed("apicurio.registry.artifact.group-id"),
+        artifact: view.trimmed("apicurio.registry.artifact.artifact-id"),
+        selection: match view.trimmed("apicurio.registry.artifact.version") {
             _ if view.flag("apicurio.registry.auto-register") => SchemaSelection::Register,
             Some(version) => SchemaSelection::Version(version),
             None if view.flag("apicurio.registry.find-latest") => SchemaSelection::Latest {

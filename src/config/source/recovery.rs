@@ -67,7 +67,6 @@ pub(crate) struct RecoveryOptions {
 impl RecoveryOptions {
     pub(super) fn read(settings: &Settings, hosts: &[Host]) -> Self {
         let own = settings.view("", &OWN);
-        let column = |property| own.optional(property).map(|name| name.trim().to_owned());
         let is_outbox = !ChangeEvents::is_enabled(settings);
         let interval = own.millis(VERIFY_INTERVAL);
         Self {
@@ -77,9 +76,9 @@ impl RecoveryOptions {
             routing_checksum: routing_checksum(settings),
             rules_checksum: rules_checksum(settings),
             host_checksum: host_checksum(hosts),
-            version_column: column("outbox.version.column"),
-            sequence_column: column("outbox.sequence.column"),
-            time_column: column("outbox.time.column"),
+            version_column: own.trimmed("outbox.version.column"),
+            sequence_column: own.trimmed("outbox.sequence.column"),
+            time_column: own.trimmed("outbox.time.column"),
             // Both are validated with the other properties of the source.
             mark_statement: marking::statement(&own).unwrap_or_default(),
             unsent_condition: marking::unsent_condition(&own).unwrap_or_default(),

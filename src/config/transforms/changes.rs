@@ -103,11 +103,6 @@ fn fields(view: &View<'_>, findings: &mut Findings) -> Vec<String> {
     fields
 }
 
-/// Connect trims the options of its own transforms.
-fn trimmed(view: &View<'_>, name: &str) -> Option<String> {
-    view.optional(name).map(|text| text.trim().to_owned())
-}
-
 fn logical_table(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform> {
     let mut read = |regex, replacement| {
         let is_set = view.required(regex, findings).is_some();
@@ -129,7 +124,7 @@ fn logical_table(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTrans
 }
 
 fn mask(view: &View<'_>, findings: &mut Findings) -> ChangeTransform {
-    let replacement = trimmed(view, "replacement");
+    let replacement = view.trimmed("replacement");
     if replacement.is_none() && view.configured("replacement").is_some() {
         let text = "must not be empty; remove it to mask text with an empty string";
         view.problem("replacement", text, findings);
@@ -152,7 +147,7 @@ fn timestamp(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform
         "Time" => TimestampTarget::Time,
         _ => TimestampTarget::Timestamp,
     };
-    let format = match trimmed(view, "format") {
+    let format = match view.trimmed("format") {
         // An invalid one was found when the property was checked.
         Some(text) => Some(DatePattern::new(&text).ok()?),
         None => None,
@@ -168,7 +163,7 @@ fn timestamp(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform
     }
     Some(ChangeTransform::Timestamp(TimestampConversion {
         of_key: is_of_key(view),
-        field: trimmed(view, "field"),
+        field: view.trimmed("field"),
         target,
         format,
         units_per_second: match view.choice("unix.precision") {

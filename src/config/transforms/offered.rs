@@ -205,9 +205,7 @@ static OFFERED: &[Offered] = &[
         family: &options::SET_SCHEMA_METADATA,
         columns: Columns::Unknown,
         read: |view, findings| {
-            let name = view
-                .optional("schema.name")
-                .map(|name| name.trim().to_owned());
+            let name = view.trimmed("schema.name");
             let version = view
                 .configured("schema.version")
                 .map(|_| view.number("schema.version"));
