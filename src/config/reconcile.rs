@@ -48,7 +48,7 @@ pub(super) fn read(
     let name = connector::name(settings, findings);
     let read = read.map(|query| ReadModel {
         query,
-        repair: statement(&view, "reconcile.repair.read", findings),
+        repair: view.statement("reconcile.repair.read", &PARAMETERS, findings),
         database: connection::read(&view.beside(&SINK), findings),
         slot: view.beside(&CONNECTOR).text("slot.name"),
         topics: sink::topics(&view.beside(&SINK), None, findings),
@@ -73,7 +73,7 @@ pub(super) fn read(
         log_retention: Some(view.millis("reconcile.log.retention.ms"))
             .filter(|time| !time.is_zero()),
         row_security: view.flag("reconcile.row.security"),
-        repair_log: statement(&view, "reconcile.repair.log", findings),
+        repair_log: view.statement("reconcile.repair.log", &PARAMETERS, findings),
         read,
         window: view.millis("reconcile.window.ms"),
         wait: view.millis("reconcile.wait.ms"),
@@ -95,16 +95,6 @@ fn query(view: &View<'_>, property: &'static str, findings: &mut Findings) -> Op
         property,
         text: text.to_owned(),
     })
-}
-
-fn statement(view: &View<'_>, property: &str, findings: &mut Findings) -> Option<Statement> {
-    match Statement::new(&view.optional(property)?, &PARAMETERS) {
-        Ok(statement) => Some(statement),
-        Err(refusal) => {
-            view.problem(property, refusal, findings);
-            None
-        }
-    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::loading::written::contains_secret;
 use super::problem::Findings;
 use super::problem::without_salt;
 use super::properties::{Family, Kind, Property};
+use super::syntax::statement::{Parameter, Statement};
 use super::validated::{NameFilter, Pattern};
 use super::value;
 
@@ -286,6 +287,18 @@ impl View<'_> {
     /// A list.
     pub(super) fn list(&self, name: &str) -> Vec<String> {
         value::list(&self.text(name))
+    }
+
+    /// An SQL statement that may name the `offered` parameters; an invalid one is a problem.
+    pub(super) fn statement(
+        &self,
+        name: &str,
+        offered: &[Parameter],
+        findings: &mut Findings,
+    ) -> Option<Statement> {
+        Statement::new(&self.optional(name)?, offered)
+            .map_err(|refusal| self.problem(name, refusal, findings))
+            .ok()
     }
 
     /// A list of expressions.

@@ -7,7 +7,7 @@ use super::problem::Findings;
 use super::properties::SINK;
 use super::settings::{Settings, View};
 use super::syntax::java;
-use super::syntax::statement::{Parameter, SqlType, Statement};
+use super::syntax::statement::{Parameter, SqlType};
 use super::validated::{
     DeadLetters, EventHeaders, ExplicitConverters, SinkConnector, Topics, Versions, Worker,
 };
@@ -15,19 +15,15 @@ use super::{connector, converters, errors, kafka, value};
 
 /// What `apply.statement` may name.
 const PARAMETERS: [Parameter; 8] = [
-    parameter("id", SqlType::Text),
-    parameter("key", SqlType::Text),
-    parameter("type", SqlType::Text),
-    parameter("version", SqlType::Bigint),
-    parameter("payload", SqlType::Jsonb),
-    parameter("topic", SqlType::Text),
-    parameter("headers", SqlType::Jsonb),
-    parameter("value", SqlType::Bytea),
+    Parameter::new("id", SqlType::Text),
+    Parameter::new("key", SqlType::Text),
+    Parameter::new("type", SqlType::Text),
+    Parameter::new("version", SqlType::Bigint),
+    Parameter::new("payload", SqlType::Jsonb),
+    Parameter::new("topic", SqlType::Text),
+    Parameter::new("headers", SqlType::Jsonb),
+    Parameter::new("value", SqlType::Bytea),
 ];
-
-const fn parameter(name: &'static str, sql_type: SqlType) -> Parameter {
-    Parameter { name, sql_type }
-}
 
 /// Reads a connector whose properties were checked one by one.
 pub(super) fn read(
@@ -48,17 +44,8 @@ pub(super) fn read(
     let errors = errors::read(settings, findings);
     let topics = topics(&view, errors.dead_letters.as_ref(), findings);
     let versions = versions(&view, &topics, findings);
-    let statement = view
-        .required("apply.statement", findings)
-        .map(|text| Statement::new(&text, &PARAMETERS));
-    let statement = match statement {
-        Some(Ok(statement)) => Some(statement),
-        Some(Err(refusal)) => {
-            view.problem("apply.statement", refusal, findings);
-            None
-        }
-        None => None,
-    };
+    view.required("apply.statement", findings);
+    let statement = view.statement("apply.statement", &PARAMETERS, findings);
     let mut consumer = kafka::consumer(settings, worker_settings, &worker.client, findings);
     consumer
         .0
