@@ -79,7 +79,8 @@ fn listeners(definition: &Definition) -> Result<Vec<Listener>, Problem> {
             _ => true,
         };
         if !is_valid {
-            return Err(problem(origin, name, format!("{written:?} is invalid")));
+            let text = format!("{written:?} is invalid");
+            return Err(Problem::new(origin, Some(name), text));
         }
         settings.put(Setting::plain(origin, name.to_owned(), text));
         // It replaces the older properties.
@@ -99,20 +100,11 @@ fn resolve(
     let [placeholders, _] = definition.placeholders();
     if placeholders.is_deferred(written) {
         let text = "its config provider is not contacted by this command";
-        return Err(problem(origin, name, text.to_owned()));
+        return Err(Problem::new(origin, Some(name), text));
     }
     let resolved = placeholders.resolve(written, false);
     match resolved.problems.into_iter().next() {
-        Some(text) => Err(problem(origin, name, text)),
+        Some(text) => Err(Problem::new(origin, Some(name), text)),
         None => Ok(resolved.text),
-    }
-}
-
-fn problem(origin: &str, property: &str, text: String) -> Problem {
-    Problem {
-        origin: origin.to_owned(),
-        property: Some(property.to_owned()),
-        text,
-        steps: Vec::new(),
     }
 }

@@ -41,6 +41,16 @@ pub(crate) enum NoticeKind {
 }
 
 impl Problem {
+    /// A problem without steps.
+    pub(super) fn new(origin: &str, property: Option<&str>, text: impl Into<String>) -> Self {
+        Self {
+            origin: origin.to_owned(),
+            property: property.map(str::to_owned),
+            text: text.into(),
+            steps: Vec::new(),
+        }
+    }
+
     /// A problem for which no single property is to blame.
     pub(crate) fn of_failure(origin: &str, failure: &Failure) -> Self {
         let mut diagnostic = failure.diagnostic();
@@ -230,12 +240,7 @@ impl Findings {
 
     /// Records a problem of a whole file.
     pub(super) fn problem_of_file(&mut self, origin: &str, text: impl Into<String>) {
-        self.problems.push(Problem {
-            origin: origin.to_owned(),
-            property: None,
-            text: text.into(),
-            steps: Vec::new(),
-        });
+        self.problems.push(Problem::new(origin, None, text));
     }
 
     /// Records a probable mistake in `property` that does not prevent a start.

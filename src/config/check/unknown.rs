@@ -123,24 +123,14 @@ impl Unknown {
             || restricts_apicurio(file, setting)
         {
             findings.add_problem(origin, name, format!("cannot be enforced: {text}"), steps);
-        } else if origin == ENVIRONMENT {
-            findings.add(
-                NoticeKind::Info,
-                origin,
-                name,
-                format!("ignored: {text}"),
-                steps,
-            );
-        } else if is_of_other_connector(name) {
+        } else if origin != ENVIRONMENT && is_of_other_connector(name) {
             findings.leftover(origin, name);
         } else {
-            findings.add(
-                NoticeKind::Warning,
-                origin,
-                name,
-                format!("ignored: {text}"),
-                steps,
-            );
+            let kind = match origin.as_str() {
+                ENVIRONMENT => NoticeKind::Info,
+                _ => NoticeKind::Warning,
+            };
+            findings.add(kind, origin, name, format!("ignored: {text}"), steps);
         }
     }
 }

@@ -105,12 +105,11 @@ pub(crate) fn source_from_pairs(
     // One set of properties went in, so one connector comes out.
     match connectors.remove(0) {
         Connector::Source(source) => Ok(Arc::unwrap_or_clone(source)),
-        other => Err(vec![Problem {
-            origin: other.origin().to_owned(),
-            property: None,
-            text: "describes no source".to_owned(),
-            steps: Vec::new(),
-        }]),
+        other => Err(vec![Problem::new(
+            other.origin(),
+            None,
+            "describes no source",
+        )]),
     }
 }
 
