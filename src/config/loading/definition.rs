@@ -114,7 +114,7 @@ pub(crate) async fn load_with<E>(
 type Written = (String, Pairs);
 
 /// A worker and its connectors in the operator's words, placeholders included.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Definition {
     /// For `${env:…}`.
     environment: Vec<(String, String)>,
@@ -186,15 +186,9 @@ impl Definition {
         let mut definition = Self {
             environment: request.environment.clone(),
             worker,
-            borrowed_layers: 0,
             connectors: Vec::from_iter(unwritten),
             worker_file: request.worker_file.clone(),
-            files: BTreeMap::new(),
-            files_as_read: Arc::default(),
-            outbox_offsets: BTreeMap::new(),
-            unnamed: Vec::new(),
-            clustered: false,
-            remote: RemoteValues::default(),
+            ..Self::default()
         };
         for path in &request.connector_files {
             let connectors = files::read_with(path, findings, |origin, bytes, findings| {
@@ -262,17 +256,11 @@ impl Definition {
             (origin, pairs)
         });
         Self {
-            environment: self.environment.clone(),
             worker: self.worker.iter().cloned().chain(of_worker).collect(),
             borrowed_layers,
             connectors: own,
-            worker_file: self.worker_file.clone(),
-            files: self.files.clone(),
-            files_as_read: Arc::clone(&self.files_as_read),
-            outbox_offsets: self.outbox_offsets.clone(),
-            unnamed: self.unnamed.clone(),
-            clustered: self.clustered,
             remote: self.remote.detached(),
+            ..self.clone()
         }
     }
 
