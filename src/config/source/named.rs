@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::config::properties::naming::{self, Object, Syntax};
 use crate::config::settings::Settings;
-use crate::config::transforms::{Columns, Offered};
+use crate::config::transforms::{Columns, ENVELOPE_FIELDS, Offered};
 use crate::config::{ChangeEvents, SourceConnector, value};
 
 /// How an entry is compared with a name.
@@ -137,17 +137,7 @@ fn has_renaming_option(settings: &Settings) -> bool {
 
 /// Whether `field` is a member of the envelope, or has the prefix of the fields that unwrapping adds.
 fn is_added_by_connector(field: &str) -> bool {
-    const ENVELOPE: [&str; 8] = [
-        "before",
-        "after",
-        "source",
-        "op",
-        "ts_ms",
-        "ts_us",
-        "ts_ns",
-        "transaction",
-    ];
-    ENVELOPE.contains(&field) || field.starts_with("__")
+    ENVELOPE_FIELDS.contains(&field) || field.starts_with("__")
 }
 
 fn split(

@@ -229,7 +229,7 @@ fn partition_routing(view: &View<'_>, findings: &mut Findings) -> Option<ChangeT
     }))
 }
 
-const ENVELOPE_FIELDS: [&str; 8] = [
+pub(in crate::config) const ENVELOPE_FIELDS: [&str; 8] = [
     "before",
     "after",
     "source",

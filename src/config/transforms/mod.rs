@@ -6,6 +6,7 @@ mod offered;
 mod router;
 mod unwrap;
 
+pub(super) use changes::ENVELOPE_FIELDS;
 pub(super) use offered::{Columns, Offered};
 pub(super) use router::adjustment;
 
