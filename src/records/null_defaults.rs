@@ -1,6 +1,6 @@
 //! Which parts of a connector file publish a column's default in place of NULL.
 
-use crate::config::{Converter, EnvelopeEffect, NullEffect, SourceConnector, Transform};
+use crate::config::{Converter, EnvelopeEffect, SourceConnector, Transform};
 
 const OPTION: &str = "replace.null.with.default=false";
 
@@ -47,8 +47,9 @@ fn of_converter(converter: &Converter) -> Option<String> {
 
 fn of_transform(transform: &Transform) -> Option<String> {
     let alias = &transform.alias;
-    match transform.kind.effects().nulls {
-        NullEffect::Keeps => None,
-        NullEffect::ReplacesByOption => Some(format!("set transforms.{alias}.{OPTION}")),
-    }
+    transform
+        .kind
+        .effects()
+        .replaces_nulls
+        .then(|| format!("set transforms.{alias}.{OPTION}"))
 }

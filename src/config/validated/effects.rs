@@ -8,7 +8,8 @@ use super::{ChangeTransform, DeleteHandling, FieldAction, FieldTransform, Transf
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TransformEffects {
     pub(crate) identity: IdentityEffect,
-    pub(crate) nulls: NullEffect,
+    /// With `replace.null.with.default=true`, a default replaces a NULL in a field of the value.
+    pub(crate) replaces_nulls: bool,
     pub(crate) envelope: EnvelopeEffect,
     /// It can mask a field, or drop a field or a record.
     pub(crate) can_hide: bool,
@@ -24,14 +25,6 @@ pub(crate) enum IdentityEffect {
     TakesKeyFromValue,
 }
 
-/// What becomes of a NULL in a field of the value that has a default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NullEffect {
-    Keeps,
-    /// `replace.null.with.default` is true.
-    ReplacesByOption,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EnvelopeEffect {
     Keeps,
@@ -43,7 +36,7 @@ pub(crate) enum EnvelopeEffect {
 
 const NONE: TransformEffects = TransformEffects {
     identity: IdentityEffect::Keeps,
-    nulls: NullEffect::Keeps,
+    replaces_nulls: false,
     envelope: EnvelopeEffect::Keeps,
     can_hide: false,
 };
@@ -80,26 +73,24 @@ impl TransformKind {
                 } else {
                     merges_keys_if(it.drop_fields.iter().any(|it| it.from_key))
                 },
-                nulls: replaces_nulls_if(
-                    it.null_to_default && it.deletes == DeleteHandling::Rewrite,
-                ),
+                replaces_nulls: it.null_to_default && it.deletes == DeleteHandling::Rewrite,
                 envelope: EnvelopeEffect::Unwraps,
                 can_hide: it.drop_fields.is_some(),
             },
             Self::Change(ChangeTransform::Mask(it)) => TransformEffects {
                 identity: merges_keys_if(it.of_key),
-                nulls: replaces_nulls_if(it.null_to_default && !it.of_key),
+                replaces_nulls: it.null_to_default && !it.of_key,
                 can_hide: true,
                 ..NONE
             },
             Self::Change(ChangeTransform::Timestamp(it)) => TransformEffects {
                 identity: merges_keys_if(it.of_key),
-                nulls: replaces_nulls_if(it.null_to_default && !it.of_key),
+                replaces_nulls: it.null_to_default && !it.of_key,
                 ..NONE
             },
             Self::Change(ChangeTransform::Flatten(it)) if it.of_key => NONE,
             Self::Change(ChangeTransform::Flatten(it)) => TransformEffects {
-                nulls: replaces_nulls_if(it.null_to_default),
+                replaces_nulls: it.null_to_default,
                 envelope: EnvelopeEffect::Unwraps,
                 ..NONE
             },
@@ -115,7 +106,7 @@ impl TransformKind {
 fn of_fields(transform: &FieldTransform) -> TransformEffects {
     let of_key = transform.of_key;
     let copy = TransformEffects {
-        nulls: replaces_nulls_if(transform.null_to_default && !of_key),
+        replaces_nulls: transform.null_to_default && !of_key,
         ..NONE
     };
     match &transform.action {
@@ -150,13 +141,5 @@ fn merges_keys_if(merges: bool) -> IdentityEffect {
         IdentityEffect::MergesKeys
     } else {
         IdentityEffect::Keeps
-    }
-}
-
-fn replaces_nulls_if(replaces: bool) -> NullEffect {
-    if replaces {
-        NullEffect::ReplacesByOption
-    } else {
-        NullEffect::Keeps
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use avro::*;
 pub(crate) use change_transforms::*;
 pub(crate) use database::*;
 pub(crate) use delivery::*;
-pub(crate) use effects::{EnvelopeEffect, IdentityEffect, NullEffect};
+pub(crate) use effects::{EnvelopeEffect, IdentityEffect};
 pub(crate) use hosts::*;
 pub(crate) use reconcile::*;
 pub(crate) use requirements::{Requirements, TlsVersion};
