@@ -172,44 +172,35 @@ fn choices(words: &[String], allowed: &[&'static str]) -> Result<(), String> {
 
 /// The trimmed, non-empty elements of a comma-separated list.
 pub(super) fn list(text: &str) -> Vec<String> {
-    text.split(',')
-        .map(str::trim)
+    without_blanks(text.split(','))
+}
+
+fn without_blanks(elements: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
+    elements
+        .into_iter()
+        .map(|element| element.as_ref().trim().to_owned())
         .filter(|element| !element.is_empty())
-        .map(str::to_owned)
         .collect()
 }
 
 /// A list of expressions; a comma inside one is written `\,`.
 pub(super) fn expressions(text: &str) -> Vec<String> {
-    let mut elements = vec![String::new()];
+    let mut elements = Vec::new();
+    let mut element = String::new();
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
-            '\\' if chars.peek() == Some(&',') => {
-                chars.next();
-                push_last(&mut elements, ',');
-            }
+            '\\' if chars.next_if_eq(&',').is_some() => element.push(','),
             '\\' => {
-                push_last(&mut elements, '\\');
-                if let Some(escaped) = chars.next() {
-                    push_last(&mut elements, escaped);
-                }
+                element.push('\\');
+                element.extend(chars.next());
             }
-            ',' => elements.push(String::new()),
-            c => push_last(&mut elements, c),
+            ',' => elements.push(std::mem::take(&mut element)),
+            c => element.push(c),
         }
     }
-    elements
-        .iter()
-        .map(|element| element.trim().to_owned())
-        .filter(|element| !element.is_empty())
-        .collect()
-}
-
-fn push_last(elements: &mut [String], c: char) {
-    if let Some(last) = elements.last_mut() {
-        last.push(c);
-    }
+    elements.push(element);
+    without_blanks(elements)
 }
 
 pub(super) fn patterns(text: &str) -> Result<Vec<Pattern>, String> {
@@ -296,22 +287,18 @@ pub(super) fn pairs(text: &str) -> Result<Vec<(String, String)>, String> {
 
 /// SQL statements separated by `;`; `;;` is a semicolon inside one.
 pub(super) fn statements(text: &str) -> Vec<String> {
-    text.split(";;")
-        .map(|part| part.split(';').map(str::to_owned).collect::<Vec<_>>())
-        .reduce(|mut statements, part| {
-            let mut part = part.into_iter();
-            if let (Some(last), Some(first)) = (statements.last_mut(), part.next()) {
-                last.push(';');
-                last.push_str(&first);
-            }
-            statements.extend(part);
-            statements
-        })
-        .unwrap_or_default()
-        .iter()
-        .map(|statement| statement.trim().to_owned())
-        .filter(|statement| !statement.is_empty())
-        .collect()
+    let mut statements = Vec::new();
+    let mut statement = String::new();
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            ';' if chars.next_if_eq(&';').is_some() => statement.push(';'),
+            ';' => statements.push(std::mem::take(&mut statement)),
+            c => statement.push(c),
+        }
+    }
+    statements.push(statement);
+    without_blanks(statements)
 }
 
 pub(super) fn listeners(text: &str) -> Result<Vec<Listener>, String> {
