@@ -264,22 +264,15 @@ impl Definition {
         }
     }
 
-    /// The worker file, and the file or name that selects `connector` on a command line.
-    pub(crate) fn arguments(&self, connector: &Connector) -> (Option<String>, String) {
-        let text = |path: &PathBuf| path.display().to_string();
+    /// What a step's command needs to select `connector`: the worker file, and its file or name.
+    pub(crate) fn files_of(&self, connector: &Connector) -> ConnectorFiles {
         let connector = match self.files.get(connector.origin()) {
             _ if self.clustered => connector.name().to_owned(),
-            Some(path) => text(path),
+            Some(path) => path.display().to_string(),
             None => connector.origin().to_owned(),
         };
-        (self.worker_file.as_ref().map(text), connector)
-    }
-
-    /// What a step's command needs to select `connector`.
-    pub(crate) fn files_of(&self, connector: &Connector) -> ConnectorFiles {
-        let (worker, connector) = self.arguments(connector);
         ConnectorFiles {
-            worker,
+            worker: self.worker_path(),
             connector,
             is_clustered: self.clustered,
         }
@@ -311,11 +304,11 @@ impl Definition {
     }
 
     fn note_provenance(&self, connector: &mut Connector) {
-        let (worker_file, file) = self.arguments(connector);
+        let files = self.files_of(connector);
         if let Connector::Source(source) = connector {
             let source = Arc::make_mut(source);
             source.file_arguments =
-                crate::common::shell::arguments(&[], worker_file.as_deref(), &file);
+                crate::common::shell::arguments(&[], files.worker.as_deref(), &files.connector);
             source.provenance.named_after_file = self.unnamed.contains(&source.origin);
             source.provenance.debezium_image = environment::is_debezium_image(&self.environment);
         }
