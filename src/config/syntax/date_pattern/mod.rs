@@ -51,7 +51,7 @@ impl DatePattern {
     ///
     /// # Errors
     /// Java would refuse it, or its text depends on the country that the JVM believes to be in.
-    pub(crate) fn new(text: &str) -> Result<Self, DatePatternError> {
+    pub(crate) fn new(text: &str) -> Result<Self, String> {
         let mut pieces = Vec::new();
         let mut quoted = false;
         let mut chars = text.chars().peekable();
@@ -72,7 +72,7 @@ impl DatePattern {
             }
         }
         if quoted {
-            return Err(DatePatternError("a quote is not closed".to_owned()));
+            return Err("a quote is not closed".to_owned());
         }
         Ok(Self { pieces })
     }
@@ -105,12 +105,7 @@ impl DatePattern {
     }
 }
 
-/// Why a pattern was refused.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct DatePatternError(String);
-
-fn check(letter: char, count: usize) -> Result<(), DatePatternError> {
+fn check(letter: char, count: usize) -> Result<(), String> {
     let refusal = match letter {
         'y' | 'M' | 'L' | 'd' | 'D' | 'E' | 'u' | 'a' | 'H' | 'k' | 'K' | 'h' | 'm' | 's' | 'S'
         | 'z' | 'Z' => return Ok(()),
@@ -121,7 +116,7 @@ fn check(letter: char, count: usize) -> Result<(), DatePatternError> {
         }
         _ => format!("{letter} is not a date pattern letter; put literal text in single quotes"),
     };
-    Err(DatePatternError(refusal))
+    Err(refusal)
 }
 
 fn field(out: &mut String, letter: char, count: usize, epoch_ms: i64) {
