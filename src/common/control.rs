@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Control {
     /// Cancelled when it is to stop.
     pub(crate) stop: CancellationToken,
-    paused: watch::Receiver<bool>,
+    pub(crate) paused: watch::Receiver<bool>,
     /// The slots of the process.
     pub(crate) slot_permits: SlotPermits,
     /// The process has `--keep-running`, so no service manager would restart a connector that stops at a gap.
@@ -20,21 +20,6 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// For whoever holds `stop` and the other end of `paused`.
-    pub(crate) fn new(
-        stop: CancellationToken,
-        paused: watch::Receiver<bool>,
-        slot_permits: SlotPermits,
-        keeps_running: bool,
-    ) -> Self {
-        Self {
-            stop,
-            paused,
-            slot_permits,
-            keeps_running,
-        }
-    }
-
     /// For a part of the connector, which may end the other parts and not the connector itself.
     pub(crate) fn child(&self) -> Self {
         Self {

@@ -86,12 +86,12 @@ pub(crate) async fn recover(
     connector.errors.max_retries = Some(0);
     let telemetry = Observability::new().connector(about(worker, &connector));
     let memory = SourceMemory::new(&telemetry);
-    let control = Control::new(
-        CancellationToken::new(),
-        watch::channel(false).1,
-        SlotPermits::default(),
-        false,
-    );
+    let control = Control {
+        stop: CancellationToken::new(),
+        paused: watch::channel(false).1,
+        slot_permits: SlotPermits::default(),
+        keeps_running: false,
+    };
     let worker = Arc::new(worker.clone());
     let connector = Arc::new(connector);
     let (mut context, mut learned, _) = Context::new(

@@ -461,12 +461,12 @@ impl Supervisor {
         self.telemetry.set_capturing(false);
         self.telemetry.begin_run();
         let stop = self.fleet.stop.child_token();
-        let control = Control::new(
-            stop.clone(),
-            self.paused.subscribe(),
-            self.fleet.slot_permits.clone(),
-            self.fleet.keeps_running,
-        );
+        let control = Control {
+            stop: stop.clone(),
+            paused: self.paused.subscribe(),
+            slot_permits: self.fleet.slot_permits.clone(),
+            keeps_running: self.fleet.keeps_running,
+        };
         let (sender, ended) = oneshot::channel();
         let assignment = self.assignment.clone();
         let telemetry = self.telemetry.clone();
