@@ -10,7 +10,7 @@ use super::problem::RowProblem;
 use super::schema::{Field, Kind, Schema};
 use super::types::{Codec, Measure, Unconvertible, ValueSource};
 use super::value::{Struct, Value, fits};
-use super::{Replaced, defaults, java, names, route_table, types};
+use super::{Replaced, defaults, java, names, raw_topic, route_table, types};
 use crate::config::{FailureMode, Pattern, SourceConnector, ValueOptions};
 use crate::postgres::row::{Cell, Tuple};
 use crate::source::row::{ColumnFacts, PgTypeKind, Relation, TableFacts};
@@ -106,11 +106,7 @@ impl Table {
         rules: &[ColumnRule],
         connector: &SourceConnector,
     ) -> Self {
-        let prefix = names::table_prefix(
-            &connector.topic_prefix,
-            &connector.routing.topic_delimiter,
-            &relation.name,
-        );
+        let prefix = raw_topic(connector, &relation.name);
         let name = relation.name.to_string();
         let has_change_events = connector.change_events.is_some()
             && matches!(

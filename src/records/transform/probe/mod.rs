@@ -34,16 +34,15 @@ pub(in crate::records) fn hidden_columns(
     relation: &Relation,
     facts: &TableFacts,
 ) -> Vec<Hiding> {
-    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
-    let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
+    let trace = Trace::of(connector, relation, &columns);
     let hiding = trace.hiding(&columns);
     if !trace.has_failure || !columns.iter().any(ProbeColumn::is_struct) {
         return hiding;
     }
     // A transform that rejects a struct still hides its other fields in a row where the struct is NULL.
     let scalars = Vec::from_iter(columns.iter().map(ProbeColumn::to_scalar));
-    let trace = Trace::of(connector, probe_record(connector, &topic, &scalars));
+    let trace = Trace::of(connector, relation, &scalars);
     let both = hiding.into_iter().zip(trace.hiding(&scalars));
     both.map(|(first, second)| first.max(second)).collect()
 }
@@ -54,9 +53,8 @@ pub(in crate::records) fn key_columns(
     relation: &Relation,
     facts: &TableFacts,
 ) -> Vec<usize> {
-    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
-    let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
+    let trace = Trace::of(connector, relation, &columns);
     let mut in_key = HashSet::new();
     if let Some(record) = &trace.record {
         add_texts(&record.key.value, &mut in_key);
@@ -76,9 +74,8 @@ pub(in crate::records) fn missed_columns(
     if connector.hidden_fields().next().is_none() {
         return Vec::new();
     }
-    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
-    let trace = Trace::of(connector, probe_record(connector, &topic, &columns));
+    let trace = Trace::of(connector, relation, &columns);
     let hiding = hidden_columns(connector, relation, facts);
     let mut missed = Vec::new();
     for (index, column) in columns.iter().enumerate() {
@@ -100,9 +97,8 @@ pub(crate) fn found_fields(
     relation: &Relation,
     facts: &TableFacts,
 ) -> Vec<(String, String)> {
-    let topic = raw_topic(connector, &relation.name);
     let columns = ProbeColumn::all(connector, relation, facts);
-    Trace::of(connector, probe_record(connector, &topic, &columns)).found_fields
+    Trace::of(connector, relation, &columns).found_fields
 }
 
 struct ProbeColumn {
@@ -178,7 +174,7 @@ fn as_text(field: &Field) -> Field {
 
 fn probe_record<'a>(
     connector: &SourceConnector,
-    topic: &str,
+    relation: &Relation,
     columns: &'a [ProbeColumn],
 ) -> Draft<'a> {
     let struct_of = |fields: Vec<Field>| Arc::new(Schema::optional(Kind::Struct(fields)));
@@ -193,7 +189,7 @@ fn probe_record<'a>(
     let text = Arc::new(Schema::new(Kind::String));
     let headers = context_headers(connector, "").into_iter();
     Draft {
-        topic: topic.to_owned(),
+        topic: raw_topic(connector, &relation.name),
         partition: None,
         key: Part::of_struct(&key, key_columns.map(ProbeColumn::value).collect()),
         value: Part::of_struct(&envelope, values.collect()),
@@ -232,10 +228,10 @@ struct Trace<'a> {
 impl<'a> Trace<'a> {
     /// A transform that rejects the probe is skipped. It may accept real values, as TimestampConverter does,
     /// and the later transforms then still hide theirs.
-    fn of(connector: &'a SourceConnector, probe: Draft<'a>) -> Self {
+    fn of(connector: &'a SourceConnector, relation: &Relation, columns: &'a [ProbeColumn]) -> Self {
         let mut record = ChainRecord {
             change: None,
-            draft: Some(probe),
+            draft: Some(probe_record(connector, relation, columns)),
         };
         let mut has_failure = false;
         let mut absent_fields = Vec::new();
