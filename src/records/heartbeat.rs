@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::convert::avro::{AvroWriters, Pending};
 use super::draft::{Draft, Part};
-use super::schema::{Field, Kind, Schema};
-use super::value::{Struct, Value};
+use super::schema::{Kind, Schema};
+use super::value::Value;
 use super::{RecordBuilder, transform};
 use crate::common::error::Failure;
 use crate::common::record::Record;
@@ -89,17 +89,6 @@ pub(super) fn convert(
 
 /// A struct of one member.
 fn member(name: &'static str, field: &str, kind: Kind, value: Value<'static>) -> Part<'static> {
-    let field = Field {
-        name: field.into(),
-        schema: Arc::new(Schema::new(kind)),
-    };
-    let schema = Arc::new(Schema::logical(Kind::Struct(vec![field]), name));
-    let whole = Struct {
-        schema: schema.clone(),
-        values: vec![value],
-    };
-    Part {
-        schema: Some(schema),
-        value: Value::Struct(whole),
-    }
+    let schema = Schema::record(name, [(field, Schema::new(kind))]);
+    Part::of_struct(&Arc::new(schema), vec![value])
 }
