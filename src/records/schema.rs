@@ -7,6 +7,10 @@ use std::sync::{Arc, OnceLock};
 use super::convert;
 use super::value::Value;
 
+pub(super) const DATE: &str = "org.apache.kafka.connect.data.Date";
+pub(super) const TIME: &str = "org.apache.kafka.connect.data.Time";
+pub(super) const TIMESTAMP: &str = "org.apache.kafka.connect.data.Timestamp";
+
 /// A schema. Equality and the JSON text ignore nothing but the cached text itself.
 #[derive(Debug, Clone)]
 pub(super) struct Schema {

@@ -11,7 +11,7 @@ use collections::{aligned, common_schema, finished_map, untyped};
 
 use super::draft::Part;
 use super::java::Decimal;
-use super::schema::{Kind, Schema};
+use super::schema::{DATE, Kind, Schema, TIME, TIMESTAMP};
 use super::types::calendar;
 use super::value::Value;
 
@@ -36,7 +36,7 @@ pub(super) fn literal(text: &str) -> Part<'static> {
         Some(plain())
     } else {
         Tokens::of(text)
-            .top()
+            .value(0)
             .unwrap_or_else(|Malformed| Some(plain()))
     };
     match guess {
@@ -122,10 +122,6 @@ impl<'t> Tokens<'t> {
         }
         self.rewind(mark);
         false
-    }
-
-    fn top(&mut self) -> Result<Guess, Malformed> {
-        self.value(0)
     }
 
     fn value(&mut self, depth: usize) -> Result<Guess, Malformed> {
@@ -254,24 +250,16 @@ fn apart(guess: Guess) -> (Option<Schema>, Value<'static>) {
 fn moment(text: &str) -> Option<(Schema, Value<'static>)> {
     let text = text.replace("\\:", ":");
     let (kind, name, millis) = match text.len() {
-        10 => (Kind::Int32, "Date", calendar::lenient_date(&text)?),
-        13 => (Kind::Int32, "Time", calendar::lenient_clock(&text)?),
+        10 => (Kind::Int32, DATE, calendar::lenient_date(&text)?),
+        13 => (Kind::Int32, TIME, calendar::lenient_clock(&text)?),
         24 => {
             let (date, clock) = text.split_once('T')?;
             let millis = calendar::lenient_date(date)? + calendar::lenient_clock(clock)?;
-            (Kind::Int64, "Timestamp", millis)
+            (Kind::Int64, TIMESTAMP, millis)
         }
         _ => return None,
     };
-    let schema = Schema::logical(
-        kind,
-        match name {
-            "Date" => "org.apache.kafka.connect.data.Date",
-            "Time" => "org.apache.kafka.connect.data.Time",
-            _ => "org.apache.kafka.connect.data.Timestamp",
-        },
-    );
-    Some((schema, Value::Date(millis)))
+    Some((Schema::logical(kind, name), Value::Date(millis)))
 }
 
 /// The smallest type that holds a number.

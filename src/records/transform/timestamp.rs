@@ -7,12 +7,9 @@ use super::structs::{self, Layout};
 use crate::config::{DatePattern, TimestampConversion, TimestampTarget};
 use crate::records::draft::Part;
 use crate::records::problem::RowProblem;
-use crate::records::schema::{Kind, Schema};
+use crate::records::schema::{DATE, Kind, Schema, TIME, TIMESTAMP};
 use crate::records::value::Value;
 
-const DATE: &str = "org.apache.kafka.connect.data.Date";
-const TIME: &str = "org.apache.kafka.connect.data.Time";
-const TIMESTAMP: &str = "org.apache.kafka.connect.data.Timestamp";
 const MILLIS_PER_DAY: i64 = 86_400_000;
 
 const UNSUPPORTED: &str = "TimestampConverter reads only text, a 64-bit number, or Connect's date \
