@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use super::{names, publishes_changes, raw_topic, transform};
 use crate::common::table::{Oid, TableName};
-use crate::config::{ChangeTransform, SourceConnector, TransformKind};
+use crate::config::{SourceConnector, Transform};
 
 /// For each topic name before the transforms, the OID and name of the first table that has it.
 #[derive(Default)]
@@ -74,12 +74,7 @@ pub(crate) fn shared_default_topics<'t>(
 /// still needs different names if it makes the keys unique with them.
 fn is_merged_anyway(connector: &SourceConnector, topic: &str) -> bool {
     let chain = &connector.routing.transforms;
-    let needs_names = chain.iter().any(|step| {
-        matches!(
-            &step.kind,
-            TransformKind::Change(ChangeTransform::LogicalTable(options)) if options.key_field.is_some()
-        )
-    });
+    let needs_names = chain.iter().any(Transform::adds_table_to_key);
     // A later transform may route by time or content.
     !needs_names
         && (1..=chain.len()).any(|end| {

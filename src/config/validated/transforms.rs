@@ -67,6 +67,13 @@ impl Transform {
         fields.iter().map(move |field| (property(), field))
     }
 
+    pub(crate) fn adds_table_to_key(&self) -> bool {
+        matches!(
+            &self.kind,
+            TransformKind::Change(ChangeTransform::LogicalTable(options)) if options.key_field.is_some()
+        )
+    }
+
     /// Alias under which the default router's options are set.
     pub(crate) const DEFAULT_ALIAS: &str = "outbox";
 

@@ -3,7 +3,7 @@
 use super::destination::PublishedTable;
 use super::identity::transform_refusal;
 use super::with_record_key;
-use crate::config::{ChangeTransform, IdentityEffect, SourceConnector, Transform, TransformKind};
+use crate::config::{IdentityEffect, SourceConnector, Transform};
 use crate::records::columns::Table;
 use crate::records::{null_defaults, raw_topic, transform};
 use crate::source::row::{Relation, TableFacts};
@@ -48,7 +48,7 @@ pub(crate) fn record_shape(
     }
     RecordShape {
         final_key,
-        has_table_in_key: chain.into_iter().any(adds_table_to_key),
+        has_table_in_key: chain.into_iter().any(Transform::adds_table_to_key),
         destination,
         keys_by_partitioner,
         value: table.columns.iter().map(|it| it.index).collect(),
@@ -56,13 +56,6 @@ pub(crate) fn record_shape(
         key_schemas: table.key.iter().map(|it| it.schema.json(false)).collect(),
         replaces_null: has_nullable_default && !null_defaults::remedies(connector).is_empty(),
     }
-}
-
-fn adds_table_to_key(transform: &Transform) -> bool {
-    matches!(
-        &transform.kind,
-        TransformKind::Change(ChangeTransform::LogicalTable(options)) if options.key_field.is_some()
-    )
 }
 
 /// Whether a rule or a transform may keep one of the `columns` out of both the key and the value.
