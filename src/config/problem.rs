@@ -181,13 +181,7 @@ impl Findings {
     /// Marks the value of `property` as a stand-in, whose problems mean nothing.
     pub(super) fn defer(&mut self, origin: &str, property: &str) {
         let text = "not validated: its config provider is not contacted offline";
-        self.add(
-            NoticeKind::Deferred,
-            origin,
-            property,
-            text.to_owned(),
-            Vec::new(),
-        );
+        self.add(NoticeKind::Deferred, origin, property, text, Vec::new());
         self.skip_value(origin, property);
     }
 
@@ -305,7 +299,7 @@ impl Findings {
 
     /// Records a notice about `property`.
     pub(super) fn notice(&mut self, origin: &str, property: &str, text: impl Into<String>) {
-        self.add(NoticeKind::Info, origin, property, text.into(), Vec::new());
+        self.add(NoticeKind::Info, origin, property, text, Vec::new());
     }
 
     /// Records a notice of any kind, with the steps of a remedy.
@@ -314,14 +308,14 @@ impl Findings {
         kind: NoticeKind,
         origin: &str,
         property: &str,
-        text: String,
+        text: impl Into<String>,
         steps: Vec<Step>,
     ) {
         let notice = Notice {
             kind,
             origin: origin.to_owned(),
             property: Some(property.to_owned()),
-            text,
+            text: text.into(),
             steps,
         };
         if !self.notices.contains(&notice) {

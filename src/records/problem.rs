@@ -28,19 +28,15 @@ impl RowProblem {
     /// A problem with one column.
     pub(super) fn column(column: &str, reason: impl Into<String>) -> Self {
         Self {
-            cause: PoisonCause::Unpublishable,
-            reason: reason.into().into_boxed_str(),
             column: Some(column.into()),
-            remedy: None,
+            ..Self::new(reason)
         }
     }
 
     pub(super) fn of_avro(error: WriteError) -> Self {
         Self {
             cause: error.cause,
-            reason: error.reason.into_boxed_str(),
-            column: None,
-            remedy: None,
+            ..Self::new(error.reason)
         }
     }
 }
