@@ -192,10 +192,7 @@ impl Translator {
             return refuse("ends in a lone backslash");
         };
         match c {
-            'd' | 'w' | 's' | 'h' | 'v' | 'D' | 'W' | 'S' | 'H' | 'V' => {
-                let members = members(c).unwrap_or_default();
-                self.class(members, c.is_ascii_uppercase());
-            }
+            c if let Some(members) = members(c) => self.class(members, c.is_ascii_uppercase()),
             'p' | 'P' => self.property(c == 'P')?,
             'Q' => self.quotation(),
             'E' => return refuse("\\E without \\Q before it"),
@@ -240,7 +237,6 @@ impl Translator {
         }
         match c {
             ' ' => self.out.push_str("\\x20"),
-            '#' => self.out.push('#'),
             c => self.out.push(c),
         }
     }
