@@ -1,29 +1,40 @@
 //! What background verification remembers of a topic, besides how far it has read. It outlasts the topic's log, and
 //! then tells which rows had their records in it.
 
+use serde::{Deserialize, Serialize};
+
 use crate::common::xid::FullXid;
 
 /// How many earlier end offsets are remembered while a long transaction is open.
 const ENDS_KEPT: usize = 4;
 
 /// What background verification remembers about a topic's retention, and about the rows that are routed to
-/// the topic.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// the topic. The stored names and their order are released. The names are short, because the offset is written
+/// many times a second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct LogHistory {
     /// The newest transaction with a row for the topic.
+    #[serde(rename = "row")]
     pub(crate) needed_by: FullXid,
     /// The sum of the log start offsets, which shows when retention deletes records.
+    #[serde(rename = "start")]
     pub(crate) log_starts: i64,
     /// Retention has deleted no record of this transaction or a later one; 0 if it has deleted none at all.
+    #[serde(rename = "from")]
     pub(crate) complete_from: FullXid,
     /// Retention has deleted no record of the topic with a later timestamp than this.
+    #[serde(rename = "until")]
     pub(crate) deleted_until_ms: i64,
     /// The age at which the topic deletes records, if that is known.
+    #[serde(rename = "keep")]
     pub(crate) expiry_ms: Option<i64>,
     /// The records of this transaction and later ones follow the offsets up to which the topic has been read.
+    #[serde(rename = "next")]
     pub(super) read_xmax: Option<FullXid>,
     /// The topic's end offsets at recent runs, oldest first, each with a transaction id from which all
     /// records follow those offsets. They are not stored.
+    #[serde(skip)]
     pub(super) ends: Vec<(FullXid, Vec<i64>)>,
 }
 

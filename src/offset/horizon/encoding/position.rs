@@ -49,10 +49,10 @@ pub(super) struct StoredPosition {
     newest_rows: Vec<StoredRow>,
     /// The short id and the read positions of each topic, in the form that release 0.4.0 can read.
     logs: BTreeMap<String, (u32, Vec<StoredPartition>)>,
-    histories: BTreeMap<String, StoredHistory>,
+    histories: BTreeMap<String, LogHistory>,
     /// The short id and the history of each topic whose read positions do not fit into the offset.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    further_topics: BTreeMap<String, (u32, StoredHistory)>,
+    further_topics: BTreeMap<String, (u32, LogHistory)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     compacted_until_ms: BTreeMap<String, i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,19 +63,6 @@ pub(super) struct StoredPosition {
     unreadable_topics: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unpublished_events: Option<NonZeroU64>,
-}
-
-/// The stored form of what verification remembers about a topic's retention. Its member names are
-/// short, because the offset is written many times a second.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-struct StoredHistory {
-    row: FullXid,
-    start: i64,
-    from: FullXid,
-    until: i64,
-    keep: Option<i64>,
-    next: Option<FullXid>,
 }
 
 impl StoredPosition {
@@ -151,7 +138,7 @@ impl StoredPosition {
         if let Some(ms) = topic.compacted_until_ms {
             self.compacted_until_ms.insert(name.to_owned(), ms);
         }
-        let history = StoredHistory::encode(&topic.history);
+        let history = topic.history.clone();
         let Some(partitions) = &topic.partitions else {
             self.further_topics
                 .insert(name.to_owned(), (topic.id, history));
@@ -168,11 +155,10 @@ impl StoredPosition {
     fn decode_topics(&self) -> BTreeMap<String, FollowedTopic> {
         let mut topics = BTreeMap::new();
         for (name, (id, partitions)) in &self.logs {
-            let history = self.histories.get(name).map(StoredHistory::decode);
             let topic = FollowedTopic {
                 id: *id,
                 partitions: Some(partitions.iter().copied().map(decode_partition).collect()),
-                history: history.unwrap_or_default(),
+                history: self.histories.get(name).cloned().unwrap_or_default(),
                 compacted_until_ms: self.compacted_until_ms.get(name).copied(),
             };
             topics.insert(name.clone(), topic);
@@ -181,37 +167,12 @@ impl StoredPosition {
             let topic = FollowedTopic {
                 id: *id,
                 partitions: None,
-                history: history.decode(),
+                history: history.clone(),
                 compacted_until_ms: self.compacted_until_ms.get(name).copied(),
             };
             topics.insert(name.clone(), topic);
         }
         topics
-    }
-}
-
-impl StoredHistory {
-    fn encode(history: &LogHistory) -> Self {
-        Self {
-            row: history.needed_by,
-            start: history.log_starts,
-            from: history.complete_from,
-            until: history.deleted_until_ms,
-            keep: history.expiry_ms,
-            next: history.read_xmax,
-        }
-    }
-
-    fn decode(&self) -> LogHistory {
-        LogHistory {
-            needed_by: self.row,
-            log_starts: self.start,
-            complete_from: self.from,
-            deleted_until_ms: self.until,
-            expiry_ms: self.keep,
-            read_xmax: self.next,
-            ends: Vec::new(),
-        }
     }
 }
 
