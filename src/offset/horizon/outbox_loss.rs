@@ -1,5 +1,7 @@
 //! The possible loss that an offset remembers.
 
+use serde::{Deserialize, Serialize};
+
 use crate::common::table::Oid;
 use crate::common::xid::XidTime;
 
@@ -15,13 +17,16 @@ pub(crate) enum OutboxLossKind {
 }
 
 /// An incident that may have lost events, and that no comparison of outbox rows with Kafka has
-/// cleared yet.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// cleared yet. The stored names and their order are released.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OutboxLoss {
+    #[serde(rename = "text")]
     pub(crate) kind: OutboxLossKind,
     /// The `schema.table` of some of the tables that the publication has lacked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tables: Vec<String>,
     /// Some of the tables that a comparison must cover. Offsets of 0.8.0 or earlier have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) oids: Vec<Oid>,
     /// The possible loss affects no row that was committed before this point.
     pub(crate) since: XidTime,

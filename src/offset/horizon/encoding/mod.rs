@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, EarlierDeletes, Horizon, LateJoin, RecoveryMark, RowScope, SkippedRows,
+    Checkpoint, EarlierDeletes, Horizon, LateJoin, OutboxLoss, RecoveryMark, RowScope, SkippedRows,
     StoredRouting, Witness, XminSample,
 };
 use crate::common::lsn::Lsn;
 use crate::common::table::Oid;
 use crate::common::xid::{FullXid, XidTime};
 use crate::kafka::TopicEnds;
-use outbox_loss::StoredLoss;
 use position::StoredPosition;
 
 /// The newest sampled LSN, transaction id and time. To stay short, the offset stores other such
@@ -78,7 +77,7 @@ struct StoredHorizon {
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<SkippedRows>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    open_cause: Option<StoredLoss>,
+    open_cause: Option<OutboxLoss>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     dismissed_late: Vec<Oid>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -232,7 +231,7 @@ impl Horizon {
             vanished: self.vanished_ms,
             skipped: self.skipped.clone(),
             dismissed_late: self.dismissed_late.clone(),
-            open_cause: self.open_cause.as_ref().map(StoredLoss::encode),
+            open_cause: self.open_cause.clone(),
             routing: self.routing,
         };
         // Numbers and strings always serialize.
@@ -281,7 +280,7 @@ impl Horizon {
             vanished_ms: stored.vanished,
             skipped: stored.skipped,
             dismissed_late: stored.dismissed_late,
-            open_cause: stored.open_cause.map(StoredLoss::decode),
+            open_cause: stored.open_cause,
             routing: stored.routing,
         })
     }

@@ -1,11 +1,9 @@
-//! The stored form of an [`OutboxLoss`]. Releases identify its kind by an English text, so the texts in this module
+//! The stored form of an [`OutboxLossKind`]. Releases identify it by an English text, so the texts in this module
 //! are a format and must never change. Messages for operators are worded elsewhere.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::common::table::Oid;
-use crate::common::xid::XidTime;
-use crate::offset::horizon::{OutboxLoss, OutboxLossKind};
+use crate::offset::horizon::OutboxLossKind;
 
 const LOST_LOG_PREFIX: &str = "topic \"";
 const LOST_LOG_SUFFIX: &str = "\" has lost records, or was replaced";
@@ -16,33 +14,15 @@ const PUBLISHED_LATE_SUFFIX: &str = " entered the publication late";
 /// [`OutboxLossKind::Problem`].
 const STORED_CHARS: usize = 300;
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct StoredLoss {
-    text: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    tables: Vec<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    oids: Vec<Oid>,
-    since: XidTime,
+impl Serialize for OutboxLossKind {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&encode_kind(self))
+    }
 }
 
-impl StoredLoss {
-    pub(super) fn encode(cause: &OutboxLoss) -> Self {
-        Self {
-            text: encode_kind(&cause.kind),
-            tables: cause.tables.clone(),
-            oids: cause.oids.clone(),
-            since: cause.since,
-        }
-    }
-
-    pub(super) fn decode(self) -> OutboxLoss {
-        OutboxLoss {
-            kind: decode_kind(&self.text),
-            tables: self.tables,
-            oids: self.oids,
-            since: self.since,
-        }
+impl<'de> Deserialize<'de> for OutboxLossKind {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(|text| decode_kind(&text))
     }
 }
 
