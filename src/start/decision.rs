@@ -5,21 +5,6 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::{OffsetMismatch, SnapshotMode, SourceConnector};
 use crate::offset::Partial;
 
-/// The server's identity and WAL position.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServerFacts {
-    /// System identifier.
-    pub(crate) system_id: String,
-    /// Timeline.
-    pub(crate) timeline: u32,
-    /// The database we are connected to.
-    pub(crate) database: String,
-    /// Current write position, read after the stored offset.
-    pub(crate) wal_position: Lsn,
-    /// From the timeline history: each earlier timeline and where it ended. May be empty.
-    pub(crate) past_timelines: Vec<(u32, Lsn)>,
-}
-
 /// The connector's settings that decide whether a start resumes, takes a snapshot or stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Policy {

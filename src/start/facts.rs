@@ -1,6 +1,6 @@
 //! What the plan of a start is based on. [`StartupFacts::new`] derives it from the [`Readings`], without I/O.
 
-use super::decision::{Decision, Policy, ServerFacts, SlotFate};
+use super::decision::{Decision, Policy, SlotFate};
 use super::position;
 use super::rules::StartupState;
 use super::slot_owner::OwnerWarning;
@@ -160,10 +160,18 @@ impl StartupFacts {
     }
 
     fn with_state<T>(&self, policy: &Policy, apply: impl FnOnce(StartupState<'_>) -> T) -> T {
+        // The restored server may have passed the offset since a recovery was interrupted.
+        let wal_end = self
+            .horizon
+            .recovering
+            .and_then(|mark| Lsn::new(mark.wal_end?));
+        let mut server = self.server.clone();
+        server.wal_position = wal_end.unwrap_or(server.wal_position);
         apply(StartupState {
             stored: self.stored.as_ref(),
             slot: self.slot.clone().map(slot_facts).as_ref(),
-            server: &self.server_facts(),
+            server: &server,
+            past_timelines: &self.past_timelines,
             policy,
             mode: self.mode,
             is_comparable: self.is_comparable,
@@ -242,18 +250,6 @@ impl StartupFacts {
             .is_some_and(|slot| slot.active_pid.is_some())
     }
 
-    fn server_facts(&self) -> ServerFacts {
-        let mut facts = server_facts(&self.server);
-        facts.past_timelines.clone_from(&self.past_timelines);
-        // The restored server may have passed the offset since a recovery was interrupted.
-        let wal_end = self
-            .horizon
-            .recovering
-            .and_then(|mark| Lsn::new(mark.wal_end?));
-        facts.wal_position = wal_end.unwrap_or(facts.wal_position);
-        facts
-    }
-
     /// Fails with a retriable error if this standby server lacks a usable slot or has not replayed the
     /// stored offset. During a switchover a host name can briefly lead to a standby, and that is no
     /// gap: the promotion or the primary resolves it. A standby with its own slot can be streamed from.
@@ -276,16 +272,6 @@ impl StartupFacts {
             self.server.wal_position
         ))
         .coded(LogCode::PostgresWrongServer))
-    }
-}
-
-pub(crate) fn server_facts(server: &ServerIdentity) -> ServerFacts {
-    ServerFacts {
-        system_id: server.system_id.clone(),
-        timeline: server.timeline,
-        database: server.database.clone(),
-        wal_position: server.wal_position,
-        past_timelines: Vec::new(),
     }
 }
 

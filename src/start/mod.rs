@@ -28,7 +28,7 @@ mod takeover;
 
 pub(crate) use changes_before_slot::ChangesBeforeSlot;
 pub(crate) use decision::{Decision, Policy, SlotFate};
-pub(crate) use facts::{StartupFacts, location, server_facts, slot_facts};
+pub(crate) use facts::{StartupFacts, location, slot_facts};
 pub(crate) use gap_request::{GapRequest, SlotContent, SlotStart, WalHistory};
 pub(crate) use gather::{Gatherer, Purpose, Step, gather};
 pub(crate) use known_tables::{

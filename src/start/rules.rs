@@ -2,7 +2,7 @@
 //!
 //! Each row of the table in docs/architecture.md has a test here.
 
-use super::decision::{Decision, Policy, ServerFacts, SlotFate};
+use super::decision::{Decision, Policy, SlotFate};
 use crate::common::diagnostic::Step;
 use crate::common::error::{Class, Failure};
 use crate::common::log::LogCode;
@@ -11,14 +11,14 @@ use crate::config::{OffsetMismatch, SnapshotMode};
 use crate::offset::{
     ForeignPart, Gap, Mode, NextStep, Partial, SlotFacts, SnapshotState, StoredOffset,
 };
-use crate::postgres::literal;
+use crate::postgres::{ServerIdentity, literal};
 
 /// Decides whether a connector for an outbox or for change events creates the slot, takes a
 /// snapshot, resumes, waits or stops.
 pub(crate) fn decide(
     stored: Option<&StoredOffset>,
     slot: Option<&SlotFacts>,
-    server: &ServerFacts,
+    server: &ServerIdentity,
     policy: &Policy,
     mode: Mode,
 ) -> Decision {
@@ -26,6 +26,7 @@ pub(crate) fn decide(
         stored,
         slot,
         server,
+        past_timelines: &[],
         policy,
         mode,
         is_comparable: true,
@@ -42,7 +43,10 @@ pub(crate) fn decide(
 pub(super) struct StartupState<'a> {
     pub(super) stored: Option<&'a StoredOffset>,
     pub(super) slot: Option<&'a SlotFacts>,
-    pub(super) server: &'a ServerFacts,
+    /// Read after the stored offset.
+    pub(super) server: &'a ServerIdentity,
+    /// From the timeline history: each earlier timeline and where it ended. May be empty.
+    pub(super) past_timelines: &'a [(u32, Lsn)],
     pub(super) policy: &'a Policy,
     pub(super) mode: Mode,
     /// The connector's rows can be compared with Kafka.
@@ -363,8 +367,7 @@ impl StartupState<'_> {
     /// continued from an older state, and may have new commits below the offset.
     fn forked_before(&self, stored: &StoredOffset, at: Lsn) -> Option<Lsn> {
         let timeline = stored.identity.as_ref()?.timeline;
-        self.server
-            .past_timelines
+        self.past_timelines
             .iter()
             .filter(|(past, _)| *past >= timeline)
             .map(|&(_, end)| end)

@@ -2,6 +2,13 @@ use super::*;
 use crate::common::error::Class;
 use crate::offset::{OffsetIdentity, OwnTables};
 
+/// What differs between the servers of these tests.
+#[derive(Clone)]
+struct ServerFacts {
+    timeline: u32,
+    past_timelines: Vec<(u32, Lsn)>,
+}
+
 /// Decides for an outbox.
 fn decide(
     stored: Option<&StoredOffset>,
@@ -9,7 +16,30 @@ fn decide(
     server: &ServerFacts,
     policy: &Policy,
 ) -> Decision {
-    super::decide(stored, slot, server, policy, Mode::Outbox)
+    let identity = ServerIdentity {
+        system_id: "700".to_owned(),
+        timeline: server.timeline,
+        version: 170_000,
+        database: "shop".to_owned(),
+        wal_position: lsn(0x1000),
+        in_recovery: false,
+        wal_sender_timeout: None,
+    };
+    let state = StartupState {
+        stored,
+        slot,
+        server: &identity,
+        past_timelines: &server.past_timelines,
+        policy,
+        mode: Mode::Outbox,
+        is_comparable: true,
+        previous_slot: None,
+        decoded_gap: None,
+        has_unfinished_load: false,
+        has_waited: false,
+        slot_has_all_rows: false,
+    };
+    state.decide().unwrap_or_else(Decision::Stop)
 }
 
 fn lsn(raw: u64) -> Lsn {
@@ -48,10 +78,7 @@ fn slot(confirmed: u64) -> SlotFacts {
 
 fn server() -> ServerFacts {
     ServerFacts {
-        system_id: "700".to_owned(),
         timeline: 2,
-        database: "shop".to_owned(),
-        wal_position: lsn(0x1000),
         past_timelines: Vec::new(),
     }
 }
@@ -325,7 +352,6 @@ fn the_server_was_promoted_before_the_position() {
     let promoted = ServerFacts {
         timeline: 3,
         past_timelines: vec![(1, lsn(0x100)), (2, lsn(0x450))],
-        ..server()
     };
     gap(
         decide(
@@ -520,7 +546,6 @@ fn a_transaction_delivered_in_part_is_known_at_its_own_position_only() {
         let promoted = ServerFacts {
             timeline: 3,
             past_timelines: vec![(2, lsn(end))],
-            ..server()
         };
         assert_eq!(partial(0x500, stop, &promoted), kept);
     }

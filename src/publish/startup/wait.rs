@@ -17,7 +17,7 @@ use crate::publish::context::{Context, Learned};
 use crate::publish::ownership;
 use crate::publish::table_findings::verify_first_start;
 use crate::source::{Catalog, Preflight, ReplicationSlot, SlotState};
-use crate::start::{Decision, Policy, Purpose, Step, decide, gather, server_facts, slot_facts};
+use crate::start::{Decision, Policy, Purpose, Step, decide, gather, slot_facts};
 
 /// The result of the wait.
 pub(super) struct Opened {
@@ -169,13 +169,7 @@ fn prefer_invalidation_error(
         snapshot: SnapshotState::None,
         tables: OwnTables::new(),
     });
-    match decide(
-        stored.as_ref(),
-        Some(&slot),
-        &server_facts(server),
-        policy,
-        mode,
-    ) {
+    match decide(stored.as_ref(), Some(&slot), server, policy, mode) {
         Decision::Stop(gap) => gap.caused_by(failure),
         _ => failure,
     }
