@@ -96,31 +96,20 @@ impl StartupState<'_> {
     pub(super) fn verify_slot_kind(&self) -> Result<(), Failure> {
         let Some(slot) = self.slot else { return Ok(()) };
         let name = &self.policy.slot;
-        match slot.plugin.as_deref() {
-            Some("pgoutput") => {}
-            Some(other) => {
-                return Err(Failure::config(format!(
-                    "slot {name:?} uses the plugin {other}, not pgoutput; choose another slot.name, \
-                     as in docs/debezium-compatibility.md#decoderbufs-slots"
-                ))
-                .coded(LogCode::SlotUnsuitable));
-            }
-            None => {
-                return Err(Failure::config(format!(
-                    "slot {name:?} is a physical slot; choose another slot.name"
-                ))
-                .coded(LogCode::SlotUnsuitable));
-            }
-        }
-        match &slot.database {
-            Some(database) if *database != self.server.database => Err(Failure::config(format!(
+        let problem = match (slot.plugin.as_deref(), &slot.database) {
+            (Some("pgoutput"), Some(database)) if *database != self.server.database => format!(
                 "slot {name:?} belongs to database {database:?}, not to {:?}; choose another \
                  slot.name or the right database.dbname",
                 self.server.database
-            ))
-            .coded(LogCode::SlotUnsuitable)),
-            _ => Ok(()),
-        }
+            ),
+            (Some("pgoutput"), _) => return Ok(()),
+            (Some(other), _) => format!(
+                "slot {name:?} uses the plugin {other}, not pgoutput; choose another slot.name, \
+                 as in docs/debezium-compatibility.md#decoderbufs-slots"
+            ),
+            (None, _) => format!("slot {name:?} is a physical slot; choose another slot.name"),
+        };
+        Err(Failure::config(problem).coded(LogCode::SlotUnsuitable))
     }
 
     /// The reason to stop if the stored offset belongs to another cluster, database or slot, or to
@@ -274,13 +263,10 @@ impl StartupState<'_> {
             return Ok(Decision::SnapshotAgain { slot, reason });
         }
         // `snapshot.mode` has been changed to `no_data` since the snapshot began.
-        match self.slot {
-            None => Ok(Decision::Create { snapshot: false }),
-            Some(_) if self.invalidation().is_some() => {
-                let reason = self.invalidation().unwrap_or_default();
-                self.snapshot_or_fail(Gap::Invalidated(reason), stored.position)
-            }
-            Some(slot) => self.confirmed_lsn(slot).map(|at| Decision::Adopt {
+        match (self.slot, self.invalidation()) {
+            (None, _) => Ok(Decision::Create { snapshot: false }),
+            (_, Some(reason)) => self.snapshot_or_fail(Gap::Invalidated(reason), stored.position),
+            (Some(slot), None) => self.confirmed_lsn(slot).map(|at| Decision::Adopt {
                 at: ResumePoint::slot_start(at),
             }),
         }
