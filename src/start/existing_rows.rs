@@ -23,46 +23,32 @@ pub(super) fn loss_if_rows_exist(
             ExistingRowsLoss::AbandonedSnapshot
         });
     }
-    ExistingRows::of(connector).loss(decision, stored)
+    loss_of_decision(connector, decision, stored)
 }
 
-/// What a connector's file says about the rows that exist already.
-#[derive(Debug, Clone, Copy)]
-struct ExistingRows {
-    /// It asks for a snapshot or for verification.
-    are_wanted: bool,
-    /// It sets `snapshot.existing.slot`, so the operator expects a slot without an offset.
-    expects_slot: bool,
-    /// It hides values of change events by name.
-    has_hiding_rules: bool,
-}
-
-impl ExistingRows {
-    fn of(connector: &SourceConnector) -> Self {
-        Self {
-            are_wanted: connector.snapshot.mode != SnapshotMode::NoData
-                || connector.recovery.requires_verification(),
-            expects_slot: connector.snapshot.expects_existing_slot,
-            has_hiding_rules: connector.hides_by_name(),
-        }
-    }
-
-    /// `stored` is `None` without an offset.
-    fn loss(self, decision: &Decision, stored: Option<SnapshotState>) -> Option<ExistingRowsLoss> {
-        match (decision, stored) {
-            (Decision::Adopt { .. }, None) if self.are_wanted && !self.expects_slot => {
-                if self.has_hiding_rules {
-                    Some(ExistingRowsLoss::UnknownRules)
-                } else {
-                    Some(ExistingRowsLoss::NoOffset)
-                }
+/// `stored` is `None` without an offset.
+fn loss_of_decision(
+    connector: &SourceConnector,
+    decision: &Decision,
+    stored: Option<SnapshotState>,
+) -> Option<ExistingRowsLoss> {
+    let wants_rows = connector.snapshot.mode != SnapshotMode::NoData
+        || connector.recovery.requires_verification();
+    // With `snapshot.existing.slot`, the operator expects a slot without an offset.
+    let expects_slot = connector.snapshot.expects_existing_slot;
+    match (decision, stored) {
+        (Decision::Adopt { .. }, None) if wants_rows && !expects_slot => {
+            if connector.hides_by_name() {
+                Some(ExistingRowsLoss::UnknownRules)
+            } else {
+                Some(ExistingRowsLoss::NoOffset)
             }
-            (
-                Decision::Adopt { .. } | Decision::Create { snapshot: false },
-                Some(SnapshotState::Unfinished),
-            ) => Some(ExistingRowsLoss::AbandonedSnapshot),
-            _ => None,
         }
+        (
+            Decision::Adopt { .. } | Decision::Create { snapshot: false },
+            Some(SnapshotState::Unfinished),
+        ) => Some(ExistingRowsLoss::AbandonedSnapshot),
+        _ => None,
     }
 }
 
@@ -70,6 +56,7 @@ impl ExistingRows {
 mod tests {
     use super::*;
     use crate::common::lsn::{Lsn, ResumePoint};
+    use crate::start::plan::tests::connector;
 
     #[test]
     fn only_a_start_that_leaves_out_wanted_rows_raises_a_possible_loss() {
@@ -89,13 +76,14 @@ mod tests {
             (&create, unfinished, false, false, abandoned),
             (&snapshot, unfinished, true, false, None),
         ] {
-            let rows = ExistingRows {
-                are_wanted,
-                expects_slot,
-                has_hiding_rules: false,
-            };
-            let loss = rows.loss(decision, stored);
-            assert_eq!(loss, expected, "{decision:?} {stored:?} {rows:?}");
+            let mode = if are_wanted { "initial" } else { "no_data" };
+            let mut connector = connector(&[("snapshot.mode", mode)]);
+            connector.snapshot.expects_existing_slot = expects_slot;
+            let loss = loss_of_decision(&connector, decision, stored);
+            assert_eq!(
+                loss, expected,
+                "{decision:?} {stored:?} {mode} {expects_slot}"
+            );
         }
     }
 }
