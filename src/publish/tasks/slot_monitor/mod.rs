@@ -51,23 +51,21 @@ pub(super) struct AttemptState {
 /// Lets attempts report their state to the monitor, and learn of a server shutdown.
 pub(in crate::publish) struct MonitorHandle {
     attempt: watch::Sender<AttemptState>,
-    shared_session: SharedSession,
-    stopping: Arc<Notify>,
-    waiters: Arc<Waiters>,
+    shared: Arc<SharedState>,
 }
 
-/// What waited for the slot at the last sample.
+/// What the monitor shares with its handle.
 #[derive(Default)]
-struct Waiters {
-    /// walpost counted as a synchronous standby.
-    commits: AtomicBool,
-    command: AtomicBool,
-    /// Notified when either begins to wait.
-    began: Notify,
+struct SharedState {
+    /// The attempt's SQL session, until the monitor takes it.
+    session: Mutex<Option<Session>>,
+    stopping: Notify,
+    /// walpost counted as a synchronous standby at the last sample.
+    is_synchronous: AtomicBool,
+    has_waiting_command: AtomicBool,
+    /// Notified when commits or a command begin to wait for the slot.
+    wait_began: Notify,
 }
-
-/// The attempt's SQL session, until the monitor takes it.
-type SharedSession = Arc<Mutex<Option<Session>>>;
 
 impl MonitorHandle {
     /// Sets the server that the attempt has connected to, and clears the standby flag.
@@ -88,8 +86,7 @@ impl MonitorHandle {
     /// monitor then shares the attempt's session, which runs no more long queries.
     pub(in crate::publish) fn set_stream(&self, begun: Option<(i32, &Session)>) {
         if let Some((_, session)) = begun {
-            let mut shared_session = self.shared_session.lock();
-            *shared_session = Some(session.clone());
+            *self.shared.session.lock() = Some(session.clone());
         }
         let backend_pid = begun.map(|(backend_pid, _)| backend_pid);
         self.attempt
@@ -98,34 +95,33 @@ impl MonitorHandle {
 
     /// Whether walpost counted as a synchronous standby at the last sample.
     pub(in crate::publish) fn is_synchronous(&self) -> bool {
-        self.waiters.commits.load(Ordering::Relaxed)
+        self.shared.is_synchronous.load(Ordering::Relaxed)
     }
 
     /// Whether a command waited for the slot at the last sample.
     pub(in crate::publish) fn has_waiting_command(&self) -> bool {
-        self.waiters.command.load(Ordering::Relaxed)
+        self.shared.has_waiting_command.load(Ordering::Relaxed)
     }
 
     /// Resolves when commits or a command have begun to wait for the slot.
     pub(in crate::publish) async fn offset_awaited(&self) {
-        self.waiters.began.notified().await;
+        self.shared.wait_began.notified().await;
     }
 
     /// Resolves when the server may be shutting down, for which it waits until the stream is closed.
     pub(in crate::publish) async fn server_stopping(&self) {
-        self.stopping.notified().await;
+        self.shared.stopping.notified().await;
     }
 }
 
 /// Periodically samples the slot, updates its metrics, and decides when to drop it.
 pub(in crate::publish) struct SlotMonitor {
     attempt: watch::Receiver<AttemptState>,
-    stopping: Arc<Notify>,
+    shared: Arc<SharedState>,
     credential_source: Arc<CredentialSource>,
     telemetry: Telemetry,
     stop: CancellationToken,
     retained_wal: RetainedWal,
-    shared_session: SharedSession,
     session: Option<Session>,
     /// Lets `session` stay open without a stream.
     session_permit: Option<OwnedSemaphorePermit>,
@@ -135,7 +131,6 @@ pub(in crate::publish) struct SlotMonitor {
     last_warning: Option<&'static str>,
     /// The walsender that was streaming when the last sample failed.
     failed_beside: Option<i32>,
-    waiters: Arc<Waiters>,
     /// At the last sample, why the stream waited for a standby.
     standby_wait: Option<String>,
 }
@@ -157,12 +152,9 @@ impl SlotMonitor {
         stop: CancellationToken,
     ) -> (Self, MonitorHandle) {
         let (sender, attempt) = watch::channel(AttemptState::default());
-        let shared_session = SharedSession::default();
-        let stopping = Arc::new(Notify::new());
         let monitor = Self {
             attempt,
-            shared_session: Arc::clone(&shared_session),
-            stopping: Arc::clone(&stopping),
+            shared: Arc::default(),
             credential_source,
             telemetry,
             stop,
@@ -172,14 +164,11 @@ impl SlotMonitor {
             kept_until: None,
             last_warning: None,
             failed_beside: None,
-            waiters: Arc::default(),
             standby_wait: None,
         };
         let handle = MonitorHandle {
             attempt: sender,
-            shared_session,
-            stopping,
-            waiters: Arc::clone(&monitor.waiters),
+            shared: Arc::clone(&monitor.shared),
         };
         (monitor, handle)
     }
@@ -303,8 +292,7 @@ impl SlotMonitor {
     }
 
     fn take_session(&mut self) -> Option<Session> {
-        let mut shared_session = self.shared_session.lock();
-        shared_session.take().or(self.session.take())
+        self.shared.session.lock().take().or(self.session.take())
     }
 
     /// Returns a session with the connector's server: the attempt's session once a stream has
@@ -344,16 +332,16 @@ impl SlotMonitor {
         }
         self.standby_wait.clone_from(&standby_wait);
         self.telemetry.standby_wait(standby_wait);
-        let waiters = &self.waiters;
-        let had_command = waiters
-            .command
+        let shared = &self.shared;
+        let had_command = shared
+            .has_waiting_command
             .swap(found.has_waiting_command, Ordering::Relaxed);
         if found.has_waiting_command && !had_command {
-            waiters.began.notify_one();
+            shared.wait_began.notify_one();
         }
-        let was_synchronous = waiters.commits.swap(synchronous, Ordering::Relaxed);
+        let was_synchronous = shared.is_synchronous.swap(synchronous, Ordering::Relaxed);
         if synchronous && !was_synchronous {
-            waiters.began.notify_one();
+            shared.wait_began.notify_one();
             warn!(LogCode::SynchronousStandbyMatched, "{SYNCHRONOUS_STANDBY}");
         }
         self.telemetry
@@ -414,7 +402,7 @@ impl SlotMonitor {
         self.session = None;
         self.telemetry.server(None);
         if failure.is_server_stopping() {
-            self.stopping.notify_waiters();
+            self.shared.stopping.notify_waiters();
         }
         // The attempt reports an outage itself, but may notice it later than the monitor. So the
         // monitor warns only if the same stream outlasts two failed samples.
