@@ -82,6 +82,7 @@ pub(crate) struct Context {
 }
 
 /// What earlier attempts have found out.
+#[derive(Default)]
 pub(super) struct Learned {
     /// The connector has streamed, so an authentication failure is no longer a configuration error.
     pub(super) has_streamed: bool,
@@ -120,20 +121,8 @@ impl Context {
         memory: SourceMemory,
     ) -> (Self, Learned, SlotMonitor) {
         let learned = Learned {
-            has_streamed: false,
-            kafka_authenticated: false,
-            lacked_publication: false,
-            unstored_wait: None,
-            dropped_tables: DroppedTables::None,
-            dropped_slot: None,
-            has_loaded_offset: false,
-            has_looked_up_names: false,
-            stored: None,
-            silent_at: None,
-            batch_size: BatchSize::default(),
-            transport_fallback: Fallback::default(),
             streaming: Streaming::new(connector.slot.streaming),
-            plan: RetryPlan::default(),
+            ..Learned::default()
         };
         let credentials_in_use = Credentials::of_source(&worker, &connector);
         let credential_source = CredentialSource::new(definition, credentials_in_use.clone());

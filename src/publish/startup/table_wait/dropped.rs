@@ -19,9 +19,10 @@ use crate::source::{Catalog, LastListing, Preflight, ReplicationSlot};
 use crate::start::StartupFacts;
 
 /// How far a connector has got with the absence of all its tables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::publish) enum DroppedTables {
     /// A table exists, or the connector does not wait for one.
+    #[default]
     None,
     /// The attempt delivers the slot's backlog, and then fails.
     Draining,

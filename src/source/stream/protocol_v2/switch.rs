@@ -48,7 +48,7 @@ pub(crate) enum Protocol {
 
 /// A connector's use of streaming. It outlives an attempt, so that the next one continues a
 /// fallback instead of repeating it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Streaming {
     /// `slot.streaming`.
     enabled: bool,
