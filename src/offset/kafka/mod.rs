@@ -36,6 +36,7 @@ const OFFSETS_TOPIC: StorageKind = StorageKind {
 const WARNING_PERCENT: usize = 70;
 
 /// A topic and the client properties for its cluster.
+#[derive(PartialEq)]
 struct TopicLocation {
     topic: String,
     properties: KafkaProperties,
@@ -386,38 +387,32 @@ fn topic_locations(
         OffsetStorage::Topic(topic) => Some(topic),
         OffsetStorage::File(_) => None,
     };
+    let plan = match (&connector.own_offset_topic, worker_topic) {
+        (Some(own), topic) => StorageTopic {
+            name: own.clone(),
+            partitions: topic.map_or(-1, |topic| topic.partitions),
+            replication_factor: topic.and_then(|topic| topic.replication_factor),
+            settings: topic.map_or_else(BTreeMap::new, |topic| topic.settings.clone()),
+        },
+        (None, Some(topic)) => topic.clone(),
+        (None, None) => return Err(Failure::internal("no offsets topic is configured")),
+    };
+    // A Kafka transaction can only write to the producer's own cluster.
+    let is_global = connector.own_offset_topic.is_none() && can_use_worker_topic(worker, connector);
+    let primary = TopicLocation {
+        topic: plan.name.clone(),
+        properties: if is_global {
+            worker.client.clone()
+        } else {
+            connector.delivery.producer.clone()
+        },
+    };
     let global = worker_topic.map(|topic| TopicLocation {
         topic: topic.name.clone(),
         properties: worker.client.clone(),
     });
-    match (&connector.own_offset_topic, worker_topic, global) {
-        (Some(own), topic, global) => {
-            let plan = StorageTopic {
-                name: own.clone(),
-                partitions: topic.map_or(-1, |topic| topic.partitions),
-                replication_factor: topic.and_then(|topic| topic.replication_factor),
-                settings: topic.map_or_else(BTreeMap::new, |topic| topic.settings.clone()),
-            };
-            let primary = TopicLocation {
-                topic: own.clone(),
-                properties: connector.delivery.producer.clone(),
-            };
-            let same = global.as_ref().is_some_and(|global| {
-                global.topic == *own && global.properties == primary.properties
-            });
-            Ok((primary, plan, global.filter(|_| !same)))
-        }
-        // A Kafka transaction can only write to the producer's own cluster.
-        (None, Some(topic), Some(global)) if !can_use_worker_topic(worker, connector) => {
-            let primary = TopicLocation {
-                topic: topic.name.clone(),
-                properties: connector.delivery.producer.clone(),
-            };
-            Ok((primary, topic.clone(), Some(global)))
-        }
-        (None, Some(topic), Some(global)) => Ok((global, topic.clone(), None)),
-        (None, ..) => Err(Failure::internal("no offsets topic is configured")),
-    }
+    let fallback = global.filter(|global| *global != primary);
+    Ok((primary, plan, fallback))
 }
 
 /// Whether offsets can go to the worker's topic. With exactly-once delivery, that topic must be on
