@@ -3,9 +3,11 @@
 use crate::common::log::{LogCode, warn};
 use crate::publish::requests::SnapshotReceipt;
 
-const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
+/// The request matches this outbox table only by a regular expression, and an outbox needs its exact name.
+pub(super) const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 
-const WITHHELD: &str =
+/// A mask or filter no longer applies to this table, and the request does not or cannot accept that.
+pub(super) const WITHHELD: &str =
     "a mask or filter no longer applies to this table; the connector's status has the remedy";
 
 const NO_MATCH: &str = "no table that is selected and published matches it";
@@ -19,10 +21,8 @@ pub(super) struct RequestOutcome {
 
 /// Why a part of a request starts no snapshot.
 pub(super) enum Refusal {
-    /// The request matches this outbox table only by a regular expression, and an outbox needs its exact name.
-    Outbox(String),
-    /// A mask or filter no longer applies to this table, and the request does not or cannot accept that.
-    Withheld(String),
+    /// The request leaves out this table, for the cause [`OUTBOX`] or [`WITHHELD`].
+    LeftOut(String, &'static str),
     /// The table's snapshot failed as soon as it was queued, which is already logged, or a request for named keys
     /// was rejected.
     Failed { table: String, cause: String },
@@ -33,8 +33,7 @@ pub(super) enum Refusal {
 impl RequestOutcome {
     pub(super) fn into_receipt(self) -> SnapshotReceipt {
         let refused = self.refusals.into_iter().map(|refusal| match refusal {
-            Refusal::Outbox(table) => format!("{table}: {OUTBOX}"),
-            Refusal::Withheld(table) => format!("{table}: {WITHHELD}"),
+            Refusal::LeftOut(table, cause) => format!("{table}: {cause}"),
             Refusal::Failed { table, cause } => format!("{table}: {cause}"),
             Refusal::Unmatched(text) => format!("{text}: {NO_MATCH}"),
         });
@@ -49,16 +48,10 @@ impl RequestOutcome {
     pub(super) fn log_for_signal(&self) {
         for refusal in &self.refusals {
             match refusal {
-                Refusal::Outbox(table) => warn!(
+                Refusal::LeftOut(table, cause) => warn!(
                     LogCode::SignalIgnored,
-                    "a signal starts no snapshot of {table}: {OUTBOX}"
+                    "a signal starts no snapshot of {table}: {cause}"
                 ),
-                Refusal::Withheld(table) => {
-                    warn!(
-                        LogCode::SignalIgnored,
-                        "a signal starts no snapshot of {table}: {WITHHELD}"
-                    )
-                }
                 Refusal::Failed { .. } => {}
                 Refusal::Unmatched(text) => warn!(
                     LogCode::SignalIgnored,

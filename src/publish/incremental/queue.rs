@@ -11,7 +11,7 @@ use super::ended::{EndedSnapshot, EndedSnapshots};
 use super::findings::log_findings;
 use super::jobs::{Job, JobId, Jobs};
 use super::load::LoadProgress;
-use super::outcome::{Refusal, RequestOutcome};
+use super::outcome::{OUTBOX, Refusal, RequestOutcome, WITHHELD};
 use super::rewrites::Rewrites;
 use crate::common::diagnostic::{Diagnostic, Step};
 use crate::common::log::{LogCode, warn};
@@ -430,12 +430,12 @@ impl Queue {
             let label = table.label.clone();
             let is_named = is_named(request, table);
             if table.is_outbox && !is_named {
-                outcome.refusals.push(Refusal::Outbox(label));
+                outcome.refusals.push(Refusal::LeftOut(label, OUTBOX));
                 continue;
             }
             let is_accepted = is_named && !self.guarded.contains(&table.origin.oid);
             if self.withheld.contains(&table.origin.oid) && !is_accepted {
-                outcome.refusals.push(Refusal::Withheld(label));
+                outcome.refusals.push(Refusal::LeftOut(label, WITHHELD));
                 continue;
             }
             let wanted = match matcher.condition(&names) {
