@@ -37,9 +37,7 @@ pub(crate) async fn send(
         producer.seal(None);
         producer.progressed().await?;
     }
-    let Some(lsn) = lsn.or(Lsn::new(1)) else {
-        return Err(Failure::internal("a position of 0"));
-    };
+    let lsn = lsn.unwrap_or(Lsn::MIN);
     producer.enqueue(
         record,
         Origin {

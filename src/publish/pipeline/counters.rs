@@ -131,17 +131,8 @@ impl DeliveryCounters {
             let label = OPERATIONS.iter().find(|(known, _)| *known == op);
             telemetry.change_events(label.map(|(_, label)| (*label, count)));
         }
-        while self
-            .sealed
-            .front()
-            .is_some_and(|(end, _)| *end <= acknowledged)
-        {
-            for (topic, counts) in self
-                .sealed
-                .pop_front()
-                .map(|(_, batch)| batch)
-                .unwrap_or_default()
-            {
+        while let Some((_, batch)) = self.sealed.pop_front_if(|(end, _)| *end <= acknowledged) {
+            for (topic, counts) in batch {
                 let (counter, _) = &self.topics[topic];
                 counter.add(counts.records, counts.bytes);
                 counter.add_unkeyed(counts.unkeyed);
