@@ -6,7 +6,7 @@ use crate::common::error::Failure;
 use crate::config::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::postgres::Session;
-use crate::publish::ownership::resolve_stored_renames;
+use crate::publish::ownership::recall_tables;
 use crate::publish::{self, Recovered, late_tables_of, plan_with_probes};
 use crate::start::{Purpose, RecoverOptions, Request, Start, gather};
 
@@ -48,8 +48,7 @@ pub(super) async fn connect(
     crate::records::id_header(connector)?;
     let session = Session::open(&connector.database, purpose).await?;
     let pinned = connector.at(session.host());
-    let following =
-        resolve_stored_renames(&session, &config.worker, &pinned, ReadEnd::LastStableOffset);
-    let following = following.await?;
+    let recalled = recall_tables(&session, &config.worker, &pinned, ReadEnd::LastStableOffset);
+    let (following, _) = recalled.await?;
     Ok((session, Arc::new(following)))
 }

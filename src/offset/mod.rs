@@ -109,9 +109,7 @@ impl Stored {
     pub(crate) fn resume_point(&self) -> ResumePoint {
         self.0
     }
-}
 
-impl Stored {
     /// The offset that was committed together with its events; `None` if the Kafka transaction had
     /// no resume point, as during a snapshot.
     pub(crate) fn with(committed: &Committed) -> Option<Self> {

@@ -2,7 +2,6 @@
 //!
 //! A large offset is [split](super::split) into several records.
 
-use super::draft::Draft;
 use super::kafka::KafkaStore;
 use super::{Backend, Metadata, OffsetStore, Partial, TablesReceipt, codec};
 use crate::common::error::Failure;
@@ -39,7 +38,11 @@ impl OffsetStore {
         partial: Option<Partial>,
         behind: Partial,
     ) -> Result<OffsetRecords, Failure> {
-        let draft = self.stopped_offset(at, partial, behind);
+        let metadata = Metadata {
+            stopped_behind: Some(behind),
+            ..self.state.for_stream(at, partial)
+        };
+        let draft = codec::encode(at, partial, metadata);
         self.topic_store()?.records(draft, Some(at))
     }
 
@@ -58,14 +61,6 @@ impl OffsetStore {
         if let Backend::Kafka(store) = &self.backend {
             store.splitter.lock().on_stored(receipt);
         }
-    }
-
-    fn stopped_offset(&self, at: ResumePoint, partial: Option<Partial>, behind: Partial) -> Draft {
-        let metadata = Metadata {
-            stopped_behind: Some(behind),
-            ..self.state.for_stream(at, partial)
-        };
-        codec::encode(at, partial, metadata)
     }
 
     fn topic_store(&self) -> Result<&KafkaStore, Failure> {

@@ -86,18 +86,8 @@ pub(super) async fn report_deselected(
     Ok(found.problems)
 }
 
-/// Returns the connector with the current names of the tables in its stored offset. Changes
-/// nothing, so it can run outside the connector.
-pub(crate) async fn resolve_stored_renames(
-    session: &Session,
-    worker: &Worker,
-    connector: &SourceConnector,
-    end: ReadEnd,
-) -> Result<SourceConnector, Failure> {
-    Ok(recall_tables(session, worker, connector, end).await?.0)
-}
-
-/// The same, with the listing in the stored offset.
+/// Returns the connector with the current names of the tables in its stored offset, and that offset's
+/// listing. Changes nothing, so it can run outside the connector.
 pub(crate) async fn recall_tables(
     session: &Session,
     worker: &Worker,
