@@ -68,10 +68,7 @@ pub(crate) async fn run(
     let outcome = supervise(&mut context, &mut learned, monitor).await;
     #[cfg(debug_assertions)]
     crate::common::pause::at("source_has_ended").await;
-    context
-        .observers
-        .finish(context.worker.shutdown_timeout)
-        .await;
+    Observers::finish(&mut context).await;
     outcome
 }
 
@@ -107,10 +104,7 @@ pub(crate) async fn recover(
     context.table_log.note_manual_recovery();
     Observers::start(&mut context)?;
     let outcome = run_attempts(&mut context, &mut learned).await;
-    context
-        .observers
-        .finish(context.worker.shutdown_timeout)
-        .await;
+    Observers::finish(&mut context).await;
     let recovered = outcome?;
     if context.observers.has_unmarked_rows {
         return Err(Failure::retriable(
@@ -361,10 +355,7 @@ async fn wait_to_retry(
 
 /// Lets the observers finish, and then sets the status to stopped.
 async fn report_stopped(context: &mut Context) {
-    context
-        .observers
-        .finish(context.worker.shutdown_timeout)
-        .await;
+    Observers::finish(context).await;
     context.telemetry.state(State::Stopped {
         class: None,
         error: None,

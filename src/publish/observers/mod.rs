@@ -10,7 +10,6 @@ mod unmarked;
 mod verifier;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::Mutex;
 
@@ -100,9 +99,10 @@ impl Observers {
     }
 
     /// Waits until the delivered rows are marked as sent.
-    pub(super) async fn finish(&mut self, timeout: Duration) {
-        if let Some(marker) = self.marker.take() {
-            self.has_unmarked_rows = !marker.finish(timeout).await;
+    pub(super) async fn finish(context: &mut Context) {
+        if let Some(marker) = context.observers.marker.take() {
+            let timeout = context.worker.shutdown_timeout;
+            context.observers.has_unmarked_rows = !marker.finish(timeout).await;
         }
     }
 
