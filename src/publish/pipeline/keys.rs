@@ -215,7 +215,7 @@ impl KeyGuard {
         }
         let key = RecordKey::of(&self.connector, &plan.relation, &plan.resolved);
         match key.and_then(|key| key.flaw_of_rows()) {
-            Some(flaw) => Err(key_refusal(&name, &flaw)),
+            Some(flaw) => Err(key_refusal(name, &flaw)),
             None => Ok(()),
         }
     }
