@@ -63,6 +63,13 @@ pub(crate) enum Cell<'a> {
     Text(&'a [u8]),
 }
 
+impl Cell<'_> {
+    /// For a boolean that arrives among a table's rows, and so is not part of a [`QueryResult`](super::QueryResult).
+    pub(crate) fn is_true(self) -> bool {
+        self == Cell::Text(b"t")
+    }
+}
+
 /// A copy of a row, which outlives the read buffer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct OwnedTuple {

@@ -437,7 +437,7 @@ impl OutboxReader {
             commit_time: text(extras, Extra::CommitTime),
             version: parse(extras, Extra::Version),
             sequence: parse(extras, Extra::Sequence),
-            is_sent: text(extras, Extra::Sent) == Some(b"t"),
+            is_sent: extras.cell(Extra::Sent as usize).is_true(),
             is_in_insert_order: doubt.is_none(),
         };
         // Before the row is published, so that an interrupted run has warned too.

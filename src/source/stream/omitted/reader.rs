@@ -423,7 +423,7 @@ impl ValueReader {
                         .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
                     let row = Tuple::new(body, &spans);
                     if is_current.is_none() {
-                        is_current = Some(row.cell(0) == Cell::Text(b"t"));
+                        is_current = Some(row.cell(0).is_true());
                         continue;
                     }
                     bytes += body.len();
