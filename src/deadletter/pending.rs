@@ -143,7 +143,7 @@ impl Log {
     ) -> Result<(), Failure> {
         let topics = [topic.to_owned()];
         let never = CancellationToken::new();
-        let change = progress.read_on(self, &topics, Anchors::OfGrownLogs, &never, on_record)?;
+        let change = progress.read_on(self, &topics, Anchors::All, &never, on_record)?;
         if change >= TopicChange::Truncated {
             return Err(Failure::retriable(format!(
                 "read topic {topic:?}: it was truncated or recreated meanwhile"
