@@ -177,7 +177,7 @@ impl Log {
     }
 
     pub(crate) fn reader(&self) -> Result<TopicReader, Failure> {
-        TopicReader::open(&self.properties, &self.client_id())
+        TopicReader::open(&self.properties, &self.client_id()).map(TopicReader::with_short_queue)
     }
 
     /// Fails where [`Log::create`] would, and creates nothing.

@@ -13,6 +13,7 @@ use rdkafka::{Message as _, Offset};
 use tokio_util::sync::CancellationToken;
 
 use super::scan::{Scan, check_cancelled};
+use super::single_topic::PREFETCH;
 use super::{READ_UNCOMMITTED, read_failure};
 use crate::common::error::Failure;
 use crate::common::foreign::TopicDescription;
@@ -53,6 +54,7 @@ pub(crate) struct ScannedPartition {
 pub(crate) struct TopicReader {
     settings: Settings,
     pub(crate) inspector: Inspector,
+    scan_overrides: &'static [(&'static str, &'static str)],
 }
 
 impl TopicReader {
@@ -61,7 +63,14 @@ impl TopicReader {
         Ok(Self {
             settings: Settings::translate(java, Role::Consumer, client_id)?,
             inspector: Inspector::open(java)?,
+            scan_overrides: &[GROUP],
         })
+    }
+
+    /// Prefetches as little as a [`StateReader`](super::StateReader).
+    pub(crate) fn with_short_queue(mut self) -> Self {
+        self.scan_overrides = &[GROUP, PREFETCH];
+        self
     }
 
     /// All topics that the principal may describe, sorted.
@@ -133,7 +142,7 @@ impl TopicReader {
     }
 
     pub(super) fn new_scan<'a>(&self, attempt: &'a str, cancel: &'a CancellationToken) -> Scan<'a> {
-        Scan::new(&self.settings, &[GROUP], attempt, cancel)
+        Scan::new(&self.settings, self.scan_overrides, attempt, cancel)
     }
 
     /// The high watermarks of those `topics` that exist.

@@ -19,7 +19,7 @@ const FIRST_WINDOW: i64 = 32;
 /// Each window needs a new client, so the windows grow quickly.
 const WINDOW_GROWTH: i64 = 8;
 /// Several readers may run in one process. librdkafka counts only values, and a dead letter's headers can be larger.
-const PREFETCH: (&str, &str) = ("queued.max.messages.kbytes", "2048");
+pub(super) const PREFETCH: (&str, &str) = ("queued.max.messages.kbytes", "2048");
 
 /// Receives a record, and returns whether it is one that the search is for.
 type IsMatch<'a> = dyn FnMut(&BorrowedMessage<'_>) -> bool + 'a;
