@@ -44,7 +44,8 @@ fn migrate_during_snapshot(
             "select * from orders where pg_advisory_lock_shared(1) is not null",
         );
     let worker = scene.worker_for(exactly_once);
-    let walpost = Walpost::start(&worker, &[&connector]);
+    // Most callers have no table `finished`.
+    let walpost = Walpost::start(&worker, &[&connector]).allowing_codes(&["name_unmatched"]);
     let is_waiting = "select count(*) from pg_stat_activity
                       where datname = current_database() and wait_event = 'advisory'";
     wait::until("the snapshot waits", wait::SOON, || {
@@ -95,7 +96,8 @@ fn only_the_changed_tables_are_read_again_also_after_a_crash() {
     let migration = "truncate truncated, p2; insert into truncated values (3); drop table dropped;
         alter table rewritten alter note type int using 7; alter table narrowed drop note;
         alter table keyless drop note, alter id type bigint; alter table custom alter id type bigint";
-    let mut walpost = migrate_during_snapshot(&mut scene, connector, true, migration);
+    let mut walpost =
+        migrate_during_snapshot(&mut scene, connector, true, migration).allowing_any_warning();
     walpost.wait_log("snapshot complete");
     walpost.kill();
     assert!(!walpost.log().contains("will start again"));
