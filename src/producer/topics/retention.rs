@@ -6,7 +6,8 @@
 //! For a record that is older than 2 s, the topic's retention is looked up, and a commit time older
 //! than half of it is replaced by the current time. Records that have waited that long for their
 //! acknowledgement end the attempt instead, and are sent again, within a window like that of a
-//! transaction.
+//! transaction. If a quota slows the producer and `retention.ms` is only a few seconds, a snapshot may therefore
+//! never finish.
 
 use std::time::Duration;
 

@@ -6,6 +6,9 @@
 //! read before a record that is larger than any default or than its topic's batch limit, and for every
 //! topic once a record has been rejected. If they cannot be read, the broker rejects such records one at
 //! a time. Limits can change, so they are read again before they are used to reject a record.
+//!
+//! If a topic's `max.message.bytes` is lowered while the connector runs, the next oversized record or batch therefore
+//! costs a retry. So does the first record after a start that Kafka rejects for a missing key or for its timestamp.
 
 use std::collections::HashMap;
 use std::time::Instant;

@@ -6,7 +6,8 @@
 //! from the offsets topic.
 //!
 //! librdkafka's commits block, so they run on a separate thread while producing pauses. They first
-//! await all delivery reports, since librdkafka's flush waits in 100 ms steps.
+//! await all delivery reports, since librdkafka's flush waits in 100 ms steps. If the broker does not respond to
+//! such a commit or abort, the connector restarts from its stored offset, and an unfinished snapshot starts again.
 
 mod committing;
 pub(super) mod end_txn;

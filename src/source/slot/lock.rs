@@ -3,7 +3,8 @@
 //! between goes on answering for it. So the session with the lock has to be heard of.
 //!
 //! That session therefore sets `idle_session_timeout` and pings every 4 s. Postgres 13 lacks that setting, and
-//! has only the TCP keepalives of every session.
+//! has only the TCP keepalives of every session. A standby there takes over an unfinished set-up after a minute
+//! instead of 15 s, or later if the lost process is frozen or behind a proxy.
 
 use std::time::Duration;
 
