@@ -1,5 +1,7 @@
 //! Row-level security. Rows that a policy hides would pass as compared, so the queries run with
 //! `row_security = off`, which makes a policy an error, unless the policies hide nothing.
+//!
+//! If a policy is what lets the role see all rows, the tables that the queries read inside functions cannot be checked.
 
 use crate::common::error::Failure;
 use crate::common::log::LogCode;

@@ -1,5 +1,7 @@
 //! Builds the dead-letter record of an event that cannot be published. With ordering by aggregate,
 //! every later event of that aggregate is dead-lettered too.
+//!
+//! An aggregate is identified by its id alone, because a wrong aggregate type is a common cause of a poison event.
 
 use std::future::pending;
 use std::time::Duration;

@@ -6,7 +6,8 @@
 //! That announcement is a row, which changes with each attempt. A record is rejected only after
 //! every other blocked partition has failed an attempt that began after the rest had caught up.
 //!
-//! Of several blocked events, only the one with the oldest timestamp becomes poison.
+//! Of several blocked events, only the one with the oldest timestamp becomes poison. If their timestamps are equal,
+//! one of them can become poison before its parent is applied, and must then be replayed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

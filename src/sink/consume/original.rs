@@ -4,6 +4,8 @@
 //!
 //! An event that began to wait before the statement used `:headers` or `:value` is poison, and `check` warns of it.
 //! Its replay has only normalized JSON and the id, type and version headers.
+//!
+//! A header's name is cut off at its first NUL byte.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

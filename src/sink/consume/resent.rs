@@ -3,6 +3,8 @@
 //! An Avro event's JSON has more members once its schema has gained optional fields. Whether a payload of JSON's
 //! `null` was digested depends on the release and on `apply.versions`. Digests never change, so after an id
 //! collision the event's earlier forms are compared with the stored digest.
+//!
+//! Without a type header, two records of an Avro union with the same id and the same fields can count as one event.
 
 use std::sync::Arc;
 

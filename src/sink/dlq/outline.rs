@@ -2,6 +2,8 @@
 //!
 //! The order of a replay is known only after the whole topic has been read, and the topic may be larger
 //! than the memory.
+//!
+//! With `order=none` and `apply.versions`, a replay follows the versions, so each window may read the whole topic.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;

@@ -3,6 +3,9 @@
 //! Such a sink applies everything in its topics, which is right only if the read model has none of it yet. A start that
 //! is rejected stores nothing, so every later one is rejected too. A start that is accepted is stored at once, also
 //! without a partition, so that no later backup is taken for an empty inbox.
+//!
+//! Kafka hides the group's offsets in a topic that the sink may not describe, so a sink without offsets applies nothing
+//! until it has an ACL for every topic in `topics`.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,9 @@
 //! A renamed sink is rejected instead of adopting its rows automatically, because a predecessor
 //! that still runs would lose them. It is recognized by its consumer group or, since the default group changes with
 //! the name, by its statement.
+//!
+//! The comparison of statements ignores the `search_path`, so it also stops a sink whose statement has the same text
+//! but reaches other tables. Resetting the offsets of a name that has never run does not confirm a second sink.
 
 use std::collections::{BTreeMap, BTreeSet};
 
