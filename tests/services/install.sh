@@ -428,7 +428,7 @@ browser() {
     echo "$axe_version" >"$folder/complete"
 }
 
-# The programs of docs/inbox-examples.md need them, and those that manage connectors as people's tools do. Java's
+# The programs of docs/inbox.md need them, and those that manage connectors as people's tools do. Java's
 # for Postgres and Kafka come with Debezium.
 drivers() {
     python_drivers

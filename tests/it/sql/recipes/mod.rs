@@ -1,4 +1,4 @@
-//! `docs/inbox-examples.md`: its programs do what the page says, as they stand there.
+//! `docs/inbox.md`: its programs do what the page says, as they stand there.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -84,7 +84,7 @@ fn address(scene: &Scene) -> String {
 }
 
 fn page() -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/inbox-examples.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/inbox.md");
     fs::read_to_string(page).unwrap()
 }
 
