@@ -3,6 +3,8 @@
 use crate::offset::Mode;
 
 // In the order in which they are written. The identity follows `WAL`.
+/// Marks an offset inside a transaction whose updates were merged into its outbox rows. Without it, as in an offset of
+/// Debezium or 0.10.0, the rows before the offset may have been published without their updates.
 pub(super) const MERGED: &str = "walpost_merged";
 pub(super) const WAL: &str = "walpost_wal";
 pub(super) const PUBLICATION: &str = "walpost_publication";

@@ -1,5 +1,7 @@
 //! Decides whether a row's NULL payload may be published. Consumers take it for the deletion of its key, which
 //! cannot be undone, so it is poison unless the application is known to have committed a NULL.
+//!
+//! Snapshots, recoveries, repairs, resends and previews apply the same rule, so that they agree with the stream.
 
 use crate::config::Router;
 use crate::records::PoisonCause;

@@ -4,6 +4,10 @@
 //! that only its peers have, and each struct has its whole path as its name. Both are counted before they are
 //! allocated. The schema itself is linear in the document, but an object that serves as a map gets a field for each
 //! entry, which takes a hundred times the entry's size. Its fields and structs are therefore counted too.
+//!
+//! The limit does not bound memory. Building a record takes about 10 times the document's size, or 20 times for an
+//! array of one-digit numbers, and the additions take up to four times what they count. Avro needs twice as much for
+//! an array whose objects have different members.
 
 use super::search::NameSearch;
 use crate::common::json_string::escaped_len_max;

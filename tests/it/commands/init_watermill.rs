@@ -197,7 +197,7 @@ fn its_consumer_receives_every_message_unchanged_across_a_cut_over_from_the_forw
     // `init` compares the latest rows, so a forwarder that lags far behind would prove nothing.
     writer.service.signal(Signal::STOP);
     receiver.wait_for(writer.messages().len());
-    let guide = read("docs/computed-columns.md");
+    let guide = read("docs/outbox-reference.md");
     let options = forwarder_options(&guide);
     let bare = [
         &options[..2],

@@ -12,7 +12,7 @@ use crate::common::error::Failure;
 use crate::postgres::{Session, literal};
 use crate::source::Catalog;
 
-/// The age of rows that `init`, `check` and the README propose for a cleanup.
+/// The age of rows that `init`, `check` and the manual propose for a cleanup.
 pub(crate) const CLEANUP_AGE_DAYS: u64 = 7;
 
 const DELETE_ROWS: &str = "outbox_delete_older_than";
