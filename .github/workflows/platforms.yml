@@ -36,7 +36,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - name: make dev, with the README's first event
+      - name: make dev, with the guide's first event
         run: tests/first-event
       - run: make demo
       - run: make test

@@ -123,14 +123,14 @@ jobs:
         run: |
           docker/build "$IMAGE:$TAG" --build-arg PROFILE=dist
           docker/build "$IMAGE-connect:$TAG" --build-arg PROFILE=dist --target connect
-      - name: Start the image with Compose, and deliver the README's first event
+      - name: Start the image with Compose, and deliver the guide's first event
         timeout-minutes: 10
         env:
           COMPOSE_FILE: docker/compose.yaml:${{ runner.temp }}/image.yaml
         run: |
           echo "services: { walpost: { image: '$IMAGE:$TAG', pull_policy: never } }" >"$RUNNER_TEMP/image.yaml"
           docker compose up --no-build --wait
-          sed -n '/^    INSERT INTO outbox/,/;$/p' README.md |
+          sed -n '/^    INSERT INTO outbox/,/;$/p' docs/publish-from-your-application.md |
               docker compose exec -T postgres psql -v ON_ERROR_STOP=1 -U postgres shop
           docker compose exec -T kafka /opt/kafka/bin/kafka-console-consumer.sh --bootstrap-server kafka:9092 \
               --topic outbox.event.order --from-beginning --max-messages 1 --timeout-ms 120000 | grep 4711

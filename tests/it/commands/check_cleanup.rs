@@ -140,9 +140,9 @@ fn neither_an_earlier_release_nor_the_index_of_the_guards_is_an_incomplete_clean
 }
 
 #[test]
-fn the_proposed_cleanup_has_the_age_of_the_readme_and_works_in_another_schema() {
-    let readme = read("README.md");
-    let (_, rest) = readme.split_once("--cleanup ").unwrap();
+fn the_proposed_cleanup_has_the_age_of_the_guide_and_works_in_another_schema() {
+    let guide = read("docs/publish-from-your-application.md");
+    let (_, rest) = guide.split_once("--cleanup ").unwrap();
     let (days, _) = rest.split_once('d').unwrap();
 
     let mut outbox = Outbox::new("parts").set("table.include.list", "Sales.outbox");

@@ -233,7 +233,7 @@ impl Project {
     }
 
     fn start_over(&self) {
-        self.shell(&self.sample("sh", 1)).expect(0);
+        self.shell(&self.sample("sh", 0)).expect(0);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A new user's path: the README's event, Compose's connector, a Kafka with SASL and ACLs, and a sink.
+//! A new user's path: the first event, Compose's connector, a Kafka with SASL and ACLs, and a sink.
 
 use std::fs;
 
@@ -11,6 +11,9 @@ use crate::support::kafka::{Options, Secure};
 use crate::support::scene::file;
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Record, Scene, Tail, Walpost, cleanup, postgres, wait};
+
+/// The page that walks through `make dev`.
+pub(crate) const DEV_GUIDE: &str = "docs/publish-from-your-application.md";
 
 const KAFKA_PASSWORD: &str = "planted-manual-password";
 
@@ -78,23 +81,23 @@ fn grant_documented_acls(kafka: &Kafka) {
     }
 }
 
-pub(crate) fn readme_insert() -> String {
-    let readme = read("README.md");
-    let insert = &readme[readme.find("INSERT INTO outbox").unwrap()..];
+pub(crate) fn first_event_insert() -> String {
+    let guide = read(DEV_GUIDE);
+    let insert = &guide[guide.find("INSERT INTO outbox").unwrap()..];
     insert.split_once(';').unwrap().0.to_owned()
 }
 
-/// The README shows the console consumer's output: headers, key and value, separated by tabs.
-pub(crate) fn expect_record_as_in_readme(client: &mut ::postgres::Client, bootstrap: &str) {
+/// The guide shows the console consumer's output: headers, key and value, separated by tabs.
+pub(crate) fn expect_first_event(client: &mut ::postgres::Client, bootstrap: &str) {
     let mut tail = Tail::new(bootstrap, &["outbox.event.order"]);
     let record = &tail.at_least(1)[0];
     assert_eq!(record.headers.len(), 2);
-    // The id is generated, so it is compared with the row instead of the README.
+    // The id is generated, so it is compared with the row instead of the guide.
     let row = client
         .query_one("SELECT id::text FROM outbox", &[])
         .unwrap();
     assert_eq!(record.header("id").unwrap(), row.get::<_, &str>(0));
-    let shown = sample("README.md", "text");
+    let shown = sample(DEV_GUIDE, "text");
     let (header, rest) = shown.split_once(',').unwrap();
     assert!(header.starts_with("id:"), "{header}");
     let kind = record.header("eventType").unwrap();
@@ -175,10 +178,10 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     };
     let mut source = start(&source);
     source.wait_streaming();
-    scene.sql(&readme_insert());
+    scene.sql(&first_event_insert());
     let position = scene.position();
     scene.wait_confirmed(position);
-    expect_record_as_in_readme(&mut scene.connect(), &scene.kafka.bootstrap());
+    expect_first_event(&mut scene.connect(), &scene.kafka.bootstrap());
     let mut sink = start(&sink);
     wait::until("the event reaches the read model", wait::SOON, || {
         scene.number("SELECT count(*) FROM order_view WHERE id = '4711' AND state = 'paid'")

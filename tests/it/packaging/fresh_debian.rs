@@ -14,7 +14,7 @@ fn the_installed_packages_deliver_the_first_event() {
     let walpost = binary().canonicalize().unwrap();
     let script = format!(
         "tests/install-beside true
-         WALPOST_BIN={} {} --exact packaging::make_dev::the_readme_works_until_ctrl_c_removes_everything",
+         WALPOST_BIN={} {} --exact packaging::make_dev::the_guide_works_until_ctrl_c_removes_everything",
         quoted(walpost.to_str().unwrap()),
         quoted(tests.to_str().unwrap()),
     );

@@ -1,4 +1,4 @@
-//! `make dev`, used as the README says.
+//! `make dev`, used as its guide says.
 
 #[allow(
     clippy::print_stdout,
@@ -16,7 +16,7 @@ use postgres::{Client, NoTls};
 use serde_json::Value;
 
 use crate::manual::read;
-use crate::manual::samples::{expect_record_as_in_readme, readme_insert};
+use crate::manual::samples::{DEV_GUIDE, expect_first_event, first_event_insert};
 use crate::support::cleanup::{self, Service, Signal};
 use crate::support::plain::plain;
 use crate::support::{command, http, logs, ports, services, wait, weight};
@@ -105,28 +105,28 @@ fn expect_the_password_to_move_to_the_environment(files: &Path) {
 }
 
 #[test]
-fn the_readme_works_until_ctrl_c_removes_everything() {
+fn the_guide_works_until_ctrl_c_removes_everything() {
     weight::with_jvms(1);
     let [database, kafka, ui] = [ports::free(), ports::free(), ports::free()];
     let mut dev = Dev::start([database, kafka, ui]);
     let output = dev.wait_output("Ready.");
     let url = format!("postgresql://postgres:postgres@127.0.0.1:{database}/shop");
     let bootstrap = format!("127.0.0.1:{kafka}");
-    let follow = documented("README.md", "target/dev/walpost preview");
+    let follow = documented(DEV_GUIDE, "target/dev/walpost preview");
     for text in [&url, &bootstrap, &format!("http://127.0.0.1:{ui}"), &follow] {
         assert!(output.contains(text.as_str()), "no {text} in {output}");
     }
     assert_eq!(http::get(ui, "/health/ready").unwrap().status, 200);
 
     let mut client = Client::connect(&url, NoTls).unwrap();
-    client.batch_execute(&readme_insert()).unwrap();
-    expect_record_as_in_readme(&mut client, &bootstrap);
+    client.batch_execute(&first_event_insert()).unwrap();
+    expect_first_event(&mut client, &bootstrap);
     let link = dev.checkout.join("target/dev");
     let files = fs::read_link(&link).unwrap();
     expect_starters_to_have_the_settings_of(&files.join("shop.json"));
 
     client.batch_execute("CREATE DATABASE billing").unwrap();
-    let init = documented("README.md", "target/dev/walpost init")
+    let init = documented(DEV_GUIDE, "target/dev/walpost init")
         .replace(":15432/", &format!(":{database}/"))
         .replace("127.0.0.1:19092 ", &format!("{bootstrap} "));
     bash(&dev.checkout, &init);
