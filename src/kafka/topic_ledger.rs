@@ -3,6 +3,10 @@
 //! A key's last record is only its last within one partition. So a topic keeps the partition count and the partitioner
 //! of its first records for as long as it has the same id, unless the operator confirms others. A copy in another
 //! cluster keeps them too.
+//!
+//! The offset's member `walpost_topics` has the ledger as a JSON array of the cluster's id and an object with a
+//! `StoredEntry` for each topic. It survives `offsets set`, `offsets adopt`, `offsets reset` and a move to another
+//! database.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

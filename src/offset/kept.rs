@@ -6,6 +6,9 @@
 //!
 //! That key must have the names whenever the offset is gone. The record is therefore stored before the offset is
 //! deleted, unless the offset still needs its tables record. A tables record without an offset stands in for it.
+//!
+//! The names are stored as the base64 of a Zstandard frame, beside the system identifier and the database that their
+//! OIDs belong to.
 
 use std::sync::Arc;
 

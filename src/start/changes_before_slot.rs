@@ -1,6 +1,9 @@
 //! Decides how change events start if their slot has no offset, and their file asks for the existing rows. No I/O.
 //!
 //! The slot may have been created by hand, or the offset may have been deleted, or lost with all topics.
+//!
+//! The rules that hide values cannot be checked if a topic has had records, a rule matches nothing, a transform hides
+//! values, or `column.rule.mismatch.strategy` is `warn`. The start then warns instead of taking a snapshot.
 
 use super::StartupFacts;
 use super::decision::{Decision, SlotFate};

@@ -1,4 +1,31 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
+//!
+//! It predicts the next start, with the exceptions below. `tests/support/advice/prediction.rs` looks for the words of
+//! each exception that it tolerates, so keep them on one line.
+//!
+//! It fails although a start would not exit at once:
+//!
+//! - Postgres, Kafka or the schema registry is unavailable, or an ACL is missing. A start retries and delivers
+//!   nothing.
+//! - A killed process has left a Kafka transaction open for over 70 s. A start aborts it, but `check` must wait.
+//! - The publication does not send a selected table, or a rename has left an include entry without a table.
+//! - The slot has changes from a time without the publication, and nothing is delivered yet. No retry gets past them.
+//! - A table has an incomplete key, or a rule does not hide its column. The start stops at the table's next change.
+//! - Marking, a recovery or verification that the file sets lacks a requirement. It streams without that feature.
+//! - A row that `snapshot.method=incremental` reads is poison. Only that table's snapshot would fail.
+//!
+//! It passes although a start can stop:
+//!
+//! - Another process holds the slot. A copy would spill to the server's disk, and the holder reports its own events.
+//! - No slot or WAL sender is free, or walpost would count as a synchronous standby, so no copy can be read.
+//! - The event lies beyond 30 s of reading or 100,000 rows of a snapshot. The result is `SKIP`, with how far it got.
+//! - The event follows a gap. Only the recovery decides where the stream resumes.
+//! - A recovery is tried again once the events before its gap are delivered, and depends on that delivery.
+//! - A table, a topic or an Avro schema does not exist yet, or `check` lacks a permission that a start does not need.
+//! - Another process holds a port of `listeners`. It may be the process that the deployment replaces.
+//! - The broker rejects a record for another reason than its topic's settings, or the waiting events exceed a limit
+//!   of the dead-letter queue. `check` produces no record.
+//! - `apply.statement` fails for a waiting event. Running it would lock the application's rows.
 
 mod changes;
 mod database;

@@ -13,6 +13,8 @@ pub(super) const FORMER_DATABASES: &str = "walpost_former_databases";
 pub(super) const STARTED_MS: &str = "walpost_started_ms";
 pub(super) const ROUTING: &str = "walpost_routing";
 pub(super) const HOST: &str = "walpost_host";
+/// The major and minor version whose start has stored the offset, such as `"0.10"`; absent before 0.10.0. `check` and
+/// `shadow` name the defaults that have changed since.
 pub(super) const RELEASE: &str = "walpost_release";
 pub(crate) const TABLES: &str = "walpost_tables";
 pub(crate) const LOST_ROOTS: &str = "walpost_lost_roots";

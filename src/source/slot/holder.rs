@@ -2,6 +2,9 @@
 //! the connector's offset key: every role can read `pg_locks`, and the lock ends with the connection.
 //!
 //! A lock also leaves `application_name` stable.
+//!
+//! A process exits with code 2 if the holder is another connector. If the holder is unknown, as Debezium is, the
+//! process warns and waits as a standby.
 
 use sha2::{Digest, Sha256};
 

@@ -1,4 +1,8 @@
 //! Folds the records of each key as a consumer would, and compares the result with the key's row. Pure.
+//!
+//! If the file sets `unavailable.value.placeholder`, a placeholder stands for the value in the key's previous record.
+//! Otherwise a last record with a placeholder is stale. A record's null equals NULL, whatever the column's default.
+//! Records without a key are ignored, so a truncate leaves orphaned keys even if its event is published.
 
 use smallvec::SmallVec;
 

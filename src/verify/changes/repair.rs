@@ -3,6 +3,11 @@
 //! An orphaned key is refused if its delete would have other key bytes or another partition than its record,
 //! because compaction would keep the record; if equal keys can have different texts, as with `citext`; or if the
 //! topic has a key in the state `foreign`.
+//!
+//! An `expired` key can be a row that was never published. Its table therefore gets a whole snapshot while the status
+//! warns of missing changes, or while its topic is outdated for a cause that leaves rows unpublished. It gets none if
+//! the file excludes the existing rows, if a row is poison, or if the snapshot could replace a null or another
+//! connector's record.
 
 use std::time::Duration;
 

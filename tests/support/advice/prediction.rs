@@ -50,7 +50,7 @@ enum Exception {
 }
 
 impl Exception {
-    /// Panics unless the manual lists it.
+    /// Panics unless the comment of `check`'s module lists it.
     fn tolerate(self) {
         let words = match self {
             Self::UnavailableServer => "Kafka or the schema registry is unavailable",
@@ -61,8 +61,8 @@ impl Exception {
             Self::RetriedRecovery => "A recovery is tried again",
             Self::ExecutedStatement => "`apply.statement` fails for a waiting event",
         };
-        let page = manual::read("docs/check.md");
-        assert!(page.contains(words), "docs/check.md does not list {self:?}");
+        let module = manual::read("src/admin/check/mod.rs");
+        assert!(module.contains(words), "check does not list {self:?}");
         EXCEPTIONS.fetch_add(1, Ordering::Relaxed);
     }
 }

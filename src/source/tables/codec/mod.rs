@@ -2,6 +2,10 @@
 //!
 //! The text is JSON with one collection for each part of an entry. Only the types of this module are serialized, so
 //! their field names and their order must not change, while those of the working state may.
+//!
+//! If an offset of an earlier release lacks `migrations.destinations`, `migrations.options` or `column_history`,
+//! nothing that they describe counts as changed. Without `publication_updates`, a harmless `ALTER PUBLICATION` can
+//! outdate the topics.
 
 mod column_history;
 mod packed;

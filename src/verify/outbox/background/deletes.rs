@@ -5,6 +5,9 @@
 //! deleted oldest first, as in a recovery.
 //!
 //! Without an earlier run, a cause stays for any table with deletes that no cutoff of `cleanup.sql` explains.
+//!
+//! An idle session reports its deletes only after 10 s, so a comparison that clears a cause takes at least 11 s.
+//! Postgres 13 and 14 can report them later still, and those deletes are overlooked.
 
 use super::row_class::RunStart;
 use super::snapshot::{Part, Snapshot};

@@ -3,6 +3,9 @@
 //! The time column is assumed to hold the time of the insert. That matters only where no horizon can date a row:
 //! the offset has none, or the table was rewritten, restored from a dump or updated. Without a horizon, no
 //! transaction is assumed to have been open for more than an hour.
+//!
+//! The offsets of Debezium and of 0.1.0 have no horizon. In an updated table without a time column, nothing tells a
+//! new row from an old one that was updated during the gap, so a recovery may warn of the order or need `--force`.
 
 use super::TableRules;
 use super::dates::OVERLAP_US;

@@ -16,6 +16,10 @@
 //! Commit timestamps and statements prove nothing once rows of the table were updated or rewritten, or if the
 //! offset is Debezium's. A failover loses the statistics that show an update, which then goes unnoticed in a table
 //! without a sequence, time or version column.
+//!
+//! With marking, commit timestamps do not count in a table without a time or sequence column, nor for a row whose
+//! time is earlier than the previous event's commit and whose transaction id is later. A missing topic counts as
+//! compacted if `topic.creation.*` or the broker's default would make it so.
 
 use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};

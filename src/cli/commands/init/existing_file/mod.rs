@@ -2,6 +2,16 @@
 //!
 //! It plans everything first, and changes nothing until every refusal has had its turn. Each change can be repeated,
 //! so a second run completes an interrupted one.
+//!
+//! - It creates the publication in every `publication.autocreate.mode`, but not while the slot exists, because a slot
+//!   cannot read a newer publication. It guesses no row filter and no tables.
+//! - It leaves out a table whose updates would fail, or that has lost a rule. Before it adds an outbox without a key,
+//!   it removes `update` from the publication.
+//! - A publication may have chosen its tables on purpose. With `publication.mismatch.strategy=warn`, it gets no
+//!   table. If the file has no table lists, or the publication has only other tables and there is no slot yet, it
+//!   gets only what the connector's own mode would add.
+//! - For change events, it extends a publication only if it can read the offset, which has the earlier masks and
+//!   filters.
 
 mod access;
 mod credentials;

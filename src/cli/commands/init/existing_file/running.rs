@@ -1,4 +1,7 @@
 //! Keeps a table from a running process that would publish it without the rules of the edited file.
+//!
+//! A standby is not seen, nor a process that is paused, has failed or is reconnecting. If the connector's role owns
+//! the publication and the table, a running process also adds a matching table by itself, without this check.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
 //! `--start-over`: its refusals, and what it asks before it discards the slot and the offset.
+//!
+//! It refuses if a process reads the slot, if the slot belongs to another connector, or if the next start would
+//! publish values that the offset remembers as hidden. A relative `offset.storage.file.filename` depends on the
+//! working directory, so the command says where it has looked for the offset.
 
 use std::path::absolute;
 
