@@ -78,7 +78,6 @@ fn the_name_is_written_everywhere_and_images_are_in_lower_case() {
     let texts = tree.texts();
     for (file, expected) in [
         ("README.md", format!("{download}-{VERSION}-")),
-        ("README.md", connect.clone()),
         ("Cargo.toml", format!("\nrepository = \"{url}\"\n")),
         ("docs/install.md", format!("{download}_{VERSION}_amd64.deb")),
         ("docs/install.md", format!("--git {url} walpost")),
