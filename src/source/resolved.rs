@@ -4,6 +4,8 @@
 //! A partition is selected by its root, so the root's rules apply too. They come from the catalog and from the
 //! offset, because a partition may be detached while its changes wait. The offset keeps a lost root until it
 //! has passed those changes.
+//!
+//! The former root's rules also apply to the changes after a detach, but only until the connector restarts.
 
 use super::catalog::{Catalog, Description, Hints, LooseKey, Publication, Table, text_type};
 use super::publication::updates::PublishedUpdates;

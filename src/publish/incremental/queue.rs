@@ -1,4 +1,7 @@
 //! The queue of incremental snapshots, and the results of the snapshots that have ended.
+//!
+//! A failure is reported until the table's snapshot is repeated or stopped. A snapshot with a condition does not clear
+//! the failure of one without, because it publishes only some of the missing rows.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;

@@ -7,6 +7,10 @@
 //! A dropped partition gets the key of its root. If no table provides a key, it has the columns of the replica
 //! identity's index in the table's order, because the WAL lacks their order in the index. Without such an
 //! index, the key is null.
+//!
+//! Under `REPLICA IDENTITY FULL` the WAL shows no key, so a waiting change gets the table's present one. If a
+//! migration waits over 10 s for a synchronous standby, the catalog does not show it yet, and the records of its
+//! transaction have less exact schemas.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,8 @@
 //! The test for the entries that hide something. Each must match a name, or have matched one earlier, or be in
 //! `column.rule.absent.list`.
+//!
+//! It never stops a connector that is running or reconnecting. An outbox's transforms are not tested, because the
+//! catalog does not know the members of a payload.
 
 use std::collections::HashSet;
 

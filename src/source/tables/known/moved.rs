@@ -1,4 +1,6 @@
 //! Carries outdated topics over a move to another cluster or database, where only the names of their tables hold.
+//!
+//! The topics that a table has had before are forgotten, and a migration during the move goes unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

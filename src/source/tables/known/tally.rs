@@ -3,6 +3,10 @@
 //! Each new version of a row that a listing shows accounts for one update of `pg_publication`. If the server has
 //! counted no further update, no version lay in between. Its count lags, so a count that is too high is conclusive at
 //! once, but a matching one only after every session has reported.
+//!
+//! There is no such evidence after two alterations between listings, before Postgres 15, on a replica, with
+//! `track_counts=off`, after a restart of the server or a reset of its statistics, or while a session stays in one
+//! transaction, as `pg_dump` does. The topics then count as outdated.
 
 use crate::source::catalog::{PublicationRows, UpdateCount};
 
