@@ -46,7 +46,7 @@ impl ClickHouse {
     /// Runs the recipe, and returns a statement that does the work of its materialized view. chdb reads Kafka only
     /// for a query, not in the background.
     fn install_recipe(&mut self, site: &Site) -> String {
-        let recipe = sample("docs/change-events-consumers.md", "sql")
+        let recipe = sample("docs/change-events-records.md", "sql")
             .replace("kafka:9092", &site.scene.kafka.bootstrap())
             .replace("shop.changes.public.orders", &site.topic("orders"))
             .replace("clickhouse-orders", &site.scene.name);
