@@ -1,4 +1,5 @@
-//! A file of `walpost init` goes to the next environment, gets a table, and starts over, in both modes.
+//! A file of `walpost init` goes to the next environment, gets a table, starts over, and gets a neighbor, in both
+//! modes. Its password is rotated while it runs.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,10 +10,12 @@ use serde_json::{Value, json};
 use super::steps::Procedure;
 use crate::commands::init::{PASSWORD, fresh, url};
 use crate::manual::samples::sample;
+use crate::support::codes::POSTGRES_OUTAGE;
 use crate::support::command::run_with;
+use crate::support::manual::code_blocks;
 use crate::support::outbox::Outbox;
 use crate::support::postgres::USER;
-use crate::support::{Postgres, Scene, Walpost, scene, wait};
+use crate::support::{Postgres, Scene, Walpost, ports, scene, wait};
 
 const PAGE: &str = "docs/routine-changes.md";
 
@@ -109,8 +112,12 @@ impl Routines {
     /// Waits until the table's topic has the rows with these numbers, each once.
     #[track_caller]
     fn expect_rows(&self, table: &str, numbers: &[u32]) {
-        let topic = (self.mode.topic)(&self.shop.scene, table);
-        let mut tail = self.shop.scene.follow(&[&topic]);
+        self.expect_topic(&(self.mode.topic)(&self.shop.scene, table), numbers);
+    }
+
+    #[track_caller]
+    fn expect_topic(&self, topic: &str, numbers: &[u32]) {
+        let mut tail = self.shop.scene.follow(&[topic]);
         let keys = tail.exactly(numbers.len()).iter().map(|record| {
             let digits = record
                 .key_text()
@@ -170,6 +177,60 @@ impl Routines {
         self.stop(walpost);
     }
 
+    /// Runs a copy of the file for another database of the same server, whose topic ends with `suffix`.
+    fn run_staging_beside_it(&mut self, suffix: &str) {
+        const HEADING: &str = "Run several services and environments";
+        const ROUTE: &str = "transforms.outbox.route.topic.replacement";
+        let first = self.mode.first;
+        self.insert(first, 1);
+        let production = self.first_page.start_with_own_file(4, &self.shop);
+        self.expect_rows(first, &[1]);
+
+        let mut page = self.page(HEADING);
+        let name = self.shop.scene.name.clone();
+        let database = format!("{name}_staging");
+        self.shop.scene.postgres.create_database(&database);
+        let mut client = self.shop.scene.postgres.connect(&database);
+        client.batch_execute(&self.mode.schema).unwrap();
+        let secret = page.file("staging.secret", &self.shop);
+        fs::write(&secret, "password=planted-staging\n").unwrap();
+
+        let [edits, ..] = code_blocks::<4>(PAGE, HEADING);
+        let port = ports::free();
+        let edits = edits
+            .replace("8084", &port.to_string())
+            .replace("shop", &name)
+            .replace("/etc/walpost/staging.secret", secret.to_str().unwrap());
+        let mut edits: Value = serde_json::from_str(&edits).unwrap();
+        let mut file: Value = serde_json::from_slice(&fs::read(self.file()).unwrap()).unwrap();
+        file["name"] = edits["name"].take();
+        let config = file["config"].as_object_mut().unwrap();
+        config.append(edits["config"].as_object_mut().unwrap());
+        if config.contains_key("change.events") {
+            config.remove(ROUTE).unwrap();
+            config["topic.prefix"] = json!(format!("{name}-staging"));
+        }
+        fs::write(page.file("staging.json", &self.shop), file.to_string()).unwrap();
+
+        let [two, three] = [2, 3].map(|number| (self.mode.insert)(&self.shop.scene, first, number));
+        let topic = format!("{name}-staging.{suffix}");
+        client.batch_execute(&two).unwrap();
+        page.run(2, &self.shop);
+        let mut staging = page.start_with_own_file(3, &self.shop);
+        assert_eq!(staging.port(), port);
+        page.run(4, &self.shop);
+        self.expect_topic(&topic, &[2]);
+
+        client.batch_execute(&three).unwrap();
+        self.insert(first, 4);
+        self.expect_topic(&topic, &[2, 3]);
+        self.expect_rows(first, &[1, 4]);
+        let slots = "select count(*) from pg_replication_slots where not temporary";
+        assert_eq!(self.shop.scene.number(slots), Some(2));
+        staging.stop();
+        self.stop(production);
+    }
+
     /// Stops before the start, which is the page's last step.
     fn reset_the_database(&mut self) -> Procedure {
         let first = self.mode.first;
@@ -210,9 +271,8 @@ fn open(heading: &str, shop: &Outbox) -> Procedure {
     page
 }
 
-#[test]
-fn with_an_outbox_and_a_sink() {
-    let mut routines = Routines::in_production(Mode {
+fn outbox() -> Mode {
+    Mode {
         schema: scene::file("outbox.sql"),
         first: "outbox",
         options: &[],
@@ -224,7 +284,24 @@ fn with_an_outbox_and_a_sink() {
             )
         },
         topic: |scene, table| format!("outbox.event.{}.{table}", scene.name),
-    });
+    }
+}
+
+fn change_events() -> Mode {
+    let schema = "create table orders (id int primary key) partition by range (id);
+                  create table orders_rest partition of orders default";
+    Mode {
+        schema: schema.to_owned(),
+        first: "orders",
+        options: &["--change-events", "--table", "orders"],
+        insert: |_, table, number| format!("insert into {table} values ({number})"),
+        topic: |scene, table| format!("{}.changes.public.{table}", scene.name),
+    }
+}
+
+#[test]
+fn with_an_outbox_and_a_sink() {
+    let mut routines = Routines::in_production(outbox());
     routines.add_a_table();
 
     const READ_MODEL: &str = "create table order_view (id text primary key, state text not null)";
@@ -271,16 +348,57 @@ fn with_an_outbox_and_a_sink() {
 /// The table is partitioned, and keeps its one topic under a publication that was created from the file.
 #[test]
 fn with_change_events() {
-    let schema = "create table orders (id int primary key) partition by range (id);
-                  create table orders_rest partition of orders default";
-    let mut routines = Routines::in_production(Mode {
-        schema: schema.to_owned(),
-        first: "orders",
-        options: &["--change-events", "--table", "orders"],
-        insert: |_, table, number| format!("insert into {table} values ({number})"),
-        topic: |scene, table| format!("{}.changes.public.{table}", scene.name),
-    });
+    let mut routines = Routines::in_production(change_events());
     routines.add_a_table();
     let page = routines.reset_the_database();
     routines.start_again(page);
+}
+
+#[test]
+fn a_password_is_rotated_without_a_restart() {
+    let mut routines = Routines::in_production(outbox());
+    let mut walpost = routines
+        .first_page
+        .start_with_own_file(4, &routines.shop)
+        .allowing_codes(POSTGRES_OUTAGE)
+        .allowing_codes(&["postgres_authentication_failed", "credentials_unavailable"]);
+    let slot = "pg_replication_slots where not temporary";
+    let reader = format!("select active_pid::bigint from {slot}");
+    let old_reader = routines.shop.scene.number(&reader).unwrap();
+    let secret = routines.first_page.file("shop.secret", &routines.shop);
+
+    let mut page = routines.page("Rotate a password");
+    page.replace("$NEW_PASSWORD", "planted-rotated");
+    for step in 1..=3 {
+        page.run(step, &routines.shop);
+    }
+    assert_eq!(
+        fs::read_to_string(secret).unwrap(),
+        "password=planted-rotated\n"
+    );
+    assert_eq!(routines.shop.scene.number(&reader), Some(old_reader));
+
+    // Only a new connection shows that the process has read the file again.
+    let scene = &mut routines.shop.scene;
+    scene.sql("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'walpost'");
+    let new_readers = format!("select count(*) from {slot} and active_pid <> {old_reader}");
+    wait::until("walpost has connected again", wait::SOON, || {
+        scene.number(&new_readers) == Some(1)
+    });
+    routines.insert("outbox", 1);
+    routines.expect_rows("outbox", &[1]);
+    walpost.wait_ready();
+    routines.stop(walpost);
+}
+
+#[test]
+fn two_environments_of_an_outbox_share_the_servers() {
+    let mut routines = Routines::in_production(outbox());
+    let aggregate_type = format!("{}.outbox", routines.shop.scene.name);
+    routines.run_staging_beside_it(&aggregate_type);
+}
+
+#[test]
+fn two_environments_of_change_events_share_the_servers() {
+    Routines::in_production(change_events()).run_staging_beside_it("public.orders");
 }
