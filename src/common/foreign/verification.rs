@@ -8,6 +8,9 @@
 //! - OpenSSL calls the constructors of "ex data" for every new context. Ours installs [`verify`], which applies
 //!   [Java's rules for host names](crate::common::tls::is_for_host). OpenSSL 3 accepts any common name of a
 //!   certificate, and OpenSSL 4.1 accepts none, unless a flag also lets it override the alternative names.
+//!
+//! An OAuth token endpoint of Kafka is checked more strictly: its common name does not count beside an alternative
+//! IP address, and a wildcard must be a whole label before at least two others.
 
 use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use std::ptr::{self, null, null_mut};

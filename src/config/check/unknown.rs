@@ -1,4 +1,7 @@
 //! Whether a property that walpost does not know is an error or a warning.
+//!
+//! A property may be meant to hide values if its name begins with `column.`, `table.` or `schema.`, or if it belongs
+//! to a `MaskField` or a `ReplaceField`, even to one that `transforms` does not list.
 
 use crate::common::diagnostic::Step;
 use crate::config::connector::is_debezium;

@@ -14,6 +14,9 @@
 //! | `toasted.value.placeholder` | `unavailable.value.placeholder` |
 //! | `sanitize.field.names=true` | `field.name.adjustment.mode=avro` |
 //! | `debezium.op.invalid.behavior` | `table.op.invalid.behavior` |
+//!
+//! In a file with `topic.prefix`, the old lists of tables and schemas still apply if no other list selects the tables.
+//! An ignored list is no error if the file has `unknown.properties=warn`, or repeats the value under the current name.
 
 use crate::config::check::unknown::may_hide_values;
 use crate::config::connector::{is_reconciliation, is_sink};

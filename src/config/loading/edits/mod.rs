@@ -2,6 +2,9 @@
 //!
 //! A file is read again by the path on the command line, so a replaced symbolic link counts as an edit. No
 //! placeholder's value takes part, and no result has a value.
+//!
+//! A file that was read from a pipe is not watched. The properties of a Debezium Server file are reported under the
+//! names into which they are translated.
 
 mod comparable;
 mod report;

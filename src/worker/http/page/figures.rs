@@ -1,5 +1,9 @@
 //! The figures of a connector, such as its lag. The overview has a column for each, and the connector's page lists
 //! those that apply.
+//!
+//! "Last event" knows only the events that were delivered since the process started. "Delivery time" is the average
+//! over the minute up to that event. In cluster mode, a sink's figures cover every worker. The lag of a failed sink
+//! covers all its partitions.
 
 use std::time::SystemTime;
 
