@@ -3,9 +3,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::LogCode;
-use super::codes::TABLE;
-
-const INDEX_HEADER: &str = "| Code | Meaning | See |\n|---|---|---|\n";
+use super::codes::{Entry, TABLE};
 
 fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
@@ -75,7 +73,7 @@ fn every_code_is_used() {
         .iter()
         .flat_map(|(_, source)| names_after(source, "LogCode::"))
         .collect();
-    for (code, ..) in TABLE {
+    for Entry { code, .. } in TABLE {
         assert!(used.contains(format!("{code:?}").as_str()), "{code:?}");
     }
 }
@@ -98,12 +96,15 @@ fn no_code_is_renamed_or_removed() {
 
 #[test]
 fn every_code_survives_json_and_has_a_specific_link() {
-    for (code, _, section) in TABLE {
+    for Entry { code, section, .. } in TABLE {
         let json = serde_json::to_value(code).unwrap();
         assert_eq!(json, code.name());
         assert_eq!(serde_json::from_value::<LogCode>(json).unwrap(), *code);
         assert_eq!(code.runbook(), format!("docs/{section}"));
         assert!(!section.ends_with("#symptoms"), "{code:?}");
+        if let Some(anchor) = section.strip_prefix("log-codes.md") {
+            assert_eq!(anchor, format!("#{}", code.name()));
+        }
     }
 }
 
@@ -122,23 +123,37 @@ fn heading(section: &str) -> String {
     panic!("the manual has no section {section}");
 }
 
+/// The section of `docs/log-codes.md` about one code.
+fn described(entry: &Entry) -> String {
+    let (name, meaning) = (entry.code.name(), entry.meaning.trim());
+    let (remedy, section) = (entry.remedy, entry.section);
+    assert!(remedy.ends_with('.'), "the remedy of {name} is no sentence");
+    let text = format!("\n### `{name}`\n\n{meaning}\n{remedy}\n");
+    if section.starts_with("log-codes.md") {
+        text
+    } else {
+        format!("{text}See [{}]({section}).\n", heading(section))
+    }
+}
+
 #[test]
 fn the_log_codes_page_ends_with_the_index_of_codes() {
-    let mut rows = Vec::new();
-    for (code, meaning, section) in TABLE {
-        let link = format!("[{}]({section})", heading(section));
-        rows.push(format!("| `{}` |{meaning} | {link} |\n", code.name()));
-    }
-    rows.sort();
-    let expected = rows.concat();
     let file = path("docs/log-codes.md");
     let page = fs::read_to_string(&file).unwrap();
-    let (before, index) = page.split_once(INDEX_HEADER).unwrap();
+    let (introduction, _) = page.split_once("\n## ").unwrap();
+    let mut parts = vec![introduction.to_owned()];
+    for group in TABLE.chunk_by(|one, next| one.group == next.group) {
+        parts.push(format!("\n## {}\n", group[0].group));
+        let mut entries = Vec::from_iter(group);
+        entries.sort_by_key(|entry| entry.code.name());
+        parts.extend(entries.into_iter().map(described));
+    }
+    let expected = parts.concat();
     if std::env::var_os("WALPOST_WRITE_DOCS").is_some() {
-        fs::write(&file, format!("{before}{INDEX_HEADER}{expected}")).unwrap();
+        fs::write(&file, expected).unwrap();
     } else {
         assert!(
-            index == expected,
+            page == expected,
             "the index is outdated; run this test with WALPOST_WRITE_DOCS=1"
         );
     }

@@ -4,7 +4,6 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::messages::remedies;
 use super::{create_table, read};
 use crate::support::command::run_with;
 use crate::support::kafka::{Options, Secure};
@@ -155,19 +154,26 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     let worker = save(&scene, "worker.properties", &worker);
     let [source, sink] = source_and_sink(&scene);
 
-    let expect_remedy = |environment: &[(&str, &str)], remedy: &str| {
+    // Each message, or else the list of codes, says what to do.
+    let expect_remedy = |environment: &[(&str, &str)], wordings: &[&str]| {
         let output = run_with(&["check", "-w", &worker, &source], environment).text();
         assert!(
-            remedies(&output).contains(remedy),
-            "no {remedy:?} for: {output}"
+            wordings.iter().any(|remedy| output.contains(*remedy)),
+            "none of {wordings:?} in: {output}"
         );
     };
-    expect_remedy(&[], "placeholder");
-    expect_remedy(&ENVIRONMENT, "kafka.md#sasl-and-tls");
+    expect_remedy(&[], &["cannot be resolved"]);
+    assert!(read("docs/log-codes.md").contains("make its variable or file available"));
+    expect_remedy(&ENVIRONMENT, &["Check sasl.mechanism and sasl.jaas.config"]);
     scene
         .kafka
         .set_password("SCRAM-SHA-512", "walpost", KAFKA_PASSWORD);
-    expect_remedy(&ENVIRONMENT, "kafka.md#acls");
+    let grants = [
+        "Grant the producer's principal",
+        "Grant the client's principal",
+        "grant CREATE",
+    ];
+    expect_remedy(&ENVIRONMENT, &grants);
     grant_documented_acls(&scene.kafka);
 
     let start = |file: &str| {
