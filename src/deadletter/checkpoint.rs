@@ -3,6 +3,9 @@
 //!
 //! It is a record of the audit topic, with an `action` of its own. It only saves work: a
 //! reader that resumes from any intact checkpoint gets the result of reading both topics in full.
+//!
+//! A checkpoint lists the pending records instead of a lowest offset, because one forgotten record would otherwise keep
+//! all later ones in every read. It counts only while its `TopicCursor`s still fit both topics.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

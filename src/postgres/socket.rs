@@ -1,5 +1,9 @@
 //! One open stream to one server: TCP or Unix socket, with TLS as `database.sslmode` asks. Both the
 //! replication connection and ordinary sessions are opened here.
+//!
+//! An unset `sslmode` is a mode of its own, and not `prefer`, so that `init` writes only a mode that the user has
+//! chosen. Its fallback is decided for each resolved address. A rejection by `pg_hba.conf` still leads to plain text,
+//! because an attacker gains nothing by it: a server may also claim to have no TLS.
 
 use std::collections::VecDeque;
 use std::io;

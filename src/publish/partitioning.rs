@@ -1,4 +1,8 @@
 //! Refuses a partitioner that would move the keys of a topic of change events, and words the ways out.
+//!
+//! The operator confirms another partitioner or partition count with a property, and not with a request: a rejected
+//! start has no listener, and no count may change while records are in flight. The property names the accepted value,
+//! so it confirms no later change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Decides whether a start begins with a recovery, and of which kind. No I/O.
+//!
+//! The default recovery only replaces a stop, so that it cannot stop a connector that would stream. If an automatic
+//! recovery is refused while the slot can still deliver events, the next attempt streams without a recovery.
 
 use super::clones::reject_clone;
 use super::decision::{Decision, SlotFate};

@@ -2,6 +2,9 @@
 //!
 //! `offset/lineage` finds the owner of an inactive slot, and `source/slot/holder` identifies the connector of an
 //! active one.
+//!
+//! Any other connector than the owner stops, because a rename and a second connector look alike. A connector that can
+//! resume does not read the other offsets, since that reads the whole topic. It does read them before it drops a slot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

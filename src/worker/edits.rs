@@ -1,6 +1,8 @@
 //! Notices that a file of this process was edited, for the status and the log. Nothing is reloaded.
 //!
 //! A thread of its own reads the files, so that a hung mount delays neither a connector nor a probe.
+//!
+//! Reloading would gain little, because a process restarts within a second, and a standby would keep the old file.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread;

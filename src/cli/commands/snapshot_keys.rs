@@ -1,4 +1,7 @@
 //! `walpost snapshot --keys`: checks a whole file of keys, and then has the connector read them in batches.
+//!
+//! The offset stores named keys until they are read, so each request is small, and the next one waits for its result.
+//! The dry run stores nothing, so its requests are larger.
 
 use std::io::Read;
 use std::path::Path;

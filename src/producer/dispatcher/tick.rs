@@ -4,6 +4,11 @@
 //! here: the reader sleeps for it (`postgres/read_delay.rs`), and the records of each read are sent together.
 //!
 //! Only latency depends on this module, not order or delivery.
+//!
+//! The connector's thread handles no acknowledgement and no timer while it sleeps, so a record that stayed in the
+//! dispatcher would wait for another tick. A broker that has acknowledged the previous tick therefore gets all records
+//! of a read at once. librdkafka keeps its linger of 1 ms, because it would otherwise send a partition's first record
+//! in a request of its own.
 
 use std::time::Duration;
 

@@ -2,6 +2,10 @@
 //!
 //! Such an offset only lets the slot release the WAL of other tables and databases. Postgres does that about every
 //! 15 s, so more writes would only fill the offsets topic.
+//!
+//! The stored offset already covers every event before an idle one, so the status and background verification count the
+//! idle offset as reached. A command that waits for the slot shows that in its `application_name`, and gets an offset
+//! every second. So do synchronous commits and a shutdown of Postgres.
 
 use std::time::Duration;
 

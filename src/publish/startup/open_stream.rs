@@ -1,4 +1,6 @@
 //! The last phase of a start: opens the stream, and hands everything over to it.
+//!
+//! The slot's confirmed LSN is read again once the stream holds the slot, because it may have moved since the plan.
 
 use std::sync::Arc;
 

@@ -8,6 +8,9 @@
 //! The limit does not bound memory. Building a record takes about 10 times the document's size, or 20 times for an
 //! array of one-digit numbers, and the additions take up to four times what they count. Avro needs twice as much for
 //! an array whose objects have different members.
+//!
+//! The limit does not follow `max.request.size`, because Avro writes a null as one byte, and a record of the default
+//! 100 MiB would take gigabytes to build.
 
 use super::search::NameSearch;
 use crate::common::json_string::escaped_len_max;

@@ -1,5 +1,8 @@
 //! Chooses batch sizes so that an event that the database rejects is isolated in its own batch, and
 //! takes few other events with it.
+//!
+//! A savepoint for each event would avoid the rollback, but more than 64 subtransactions in one transaction slow down
+//! the other sessions of the database.
 
 /// Limits the events that poison events roll back to a multiple of those that were applied.
 ///

@@ -9,6 +9,9 @@
 //! headers and value of waiting events.
 //!
 //! COMMIT is sent only after every statement has succeeded.
+//!
+//! Events that change no row are not counted. That count would miss most wrong results, and a type that is ignored on
+//! purpose would raise it.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};

@@ -1,4 +1,7 @@
 //! Looks up and reads what a sink has yet to apply of the topics that are merged.
+//!
+//! One scan reads all topics that are due, with one client. That client is not kept, because librdkafka's position can
+//! outlast an assignment.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;

@@ -9,6 +9,9 @@
 //! wrapping therefore counts as a growth by no partitions.
 //!
 //! This file has what the database stores, `backlog` reads ahead, and `window` orders what was read.
+//!
+//! Unlike a merge inside the consumer, a rule on the database's offsets also covers several tasks, crashes, poison
+//! events and empty partitions.
 
 pub(super) mod backlog;
 pub(super) mod window;

@@ -6,6 +6,9 @@
 //!
 //! Kafka hides the group's offsets in a topic that the sink may not describe, so a sink without offsets applies nothing
 //! until it has an ACL for every topic in `topics`.
+//!
+//! The operator confirms a rejected start by setting or resetting the offsets. A property would also confirm the next
+//! mistake.
 
 use std::collections::BTreeMap;
 

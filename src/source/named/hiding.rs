@@ -3,6 +3,9 @@
 //!
 //! It never stops a connector that is running or reconnecting. An outbox's transforms are not tested, because the
 //! catalog does not know the members of a payload.
+//!
+//! Nothing guesses what an entry was meant for, and the nearest name only words the error. The hashes of the entries
+//! that have matched are stored with the hidden names, so that a dropped column fails no restart.
 
 use std::collections::HashSet;
 

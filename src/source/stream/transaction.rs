@@ -1,5 +1,9 @@
 //! Begin to Commit as a state machine: which transaction a change belongs to, whether it was
 //! already delivered, and the only place where a commit becomes a resume point.
+//!
+//! An offset inside a transaction records whether its rows had their updates merged (`walpost_merged`). Without that
+//! member, the transaction is delivered again from the first delivered row whose record a later update changes. That
+//! can cost a duplicate, but needs no guess at what the earlier run had merged.
 
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};

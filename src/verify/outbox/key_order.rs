@@ -2,6 +2,9 @@
 //!
 //! The rows are read once in the order in which they would be published, and each must be known to follow the
 //! previous row of its key. What is checked is therefore what Postgres's sort returns, whichever columns decide it.
+//!
+//! That read leaves out the payloads. It usually shows that versions move no row and raise no doubt, and one plain sort
+//! then orders the rows to publish.
 
 use std::collections::{HashMap, HashSet};
 

@@ -3,6 +3,10 @@
 //! Authenticated users may do both, and with `rest.write=all` so may any client. Other clients of a
 //! loopback listener may write, but do not see the secrets of connector files. Cross-origin browser
 //! requests may do neither. With `rest.write=localhost`, every listener counts as a loopback listener.
+//!
+//! The listener decides, never the client's address, because a proxy on the same host makes every client look local. A
+//! container cannot see that its port is published only on loopback, so `rest.write=localhost` states that. Only
+//! requests that already have write access are forwarded to another worker.
 
 use std::net::IpAddr;
 

@@ -2,6 +2,10 @@
 //!
 //! Such a record never reaches the inbox, so it can be applied once the sink's configuration fits it. A duplicate of
 //! an applied event is left to the inbox, which skips it. Tasks, replays and `walpost check` share this rule.
+//!
+//! The rule has no count and no threshold, because the first wrong record already does harm. A converter in the sink's
+//! own configuration is a decision on that part of the record. The worker's converter is not, since it serves all
+//! connectors.
 
 mod placeholder;
 #[cfg(test)]

@@ -11,6 +11,9 @@
 //! An update that brings its row into a row filter arrives as an insert, and omits the same values.
 //!
 //! A value that cannot be read although its row may exist stays omitted, and outdates the topic.
+//!
+//! The rows are read here instead of by a snapshot of their keys, which would publish a wrong record first, and twice
+//! as many records.
 
 mod columns;
 mod later;

@@ -1,4 +1,13 @@
 //! The columns that nobody has decided on: how they are left out of records, and the lines that decide on them.
+//!
+//! A copy and a restored dump leave no trace in the catalog, so a harmless new column is undecided too. Most are
+//! harmless, so the column is left out and the stream continues: a snapshot can add a missing column, whereas a
+//! published value cannot be taken back.
+//!
+//! An undecided column is stored like a hidden one, so that it stays undecided under any later name. Only the file ends
+//! that, and the start that finds the column accepted marks the topic as outdated. Removing a rule decides nothing,
+//! because an older file looks the same. A column outside `column.include.list` is stored as hidden too. Its exact name
+//! in that list is a decision, unless something else has hidden it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,4 +1,13 @@
 //! What a slot has up to a recovery's snapshot, and whether the stream may skip that.
+//!
+//! Normally the recovery publishes the rows that neither Kafka nor the slot has, and the stream then delivers the
+//! slot's events in commit order, also with `--force`. The stream could repeat events if Kafka already has some of
+//! them, after a restore or a move, or with `mark.unsent.condition`. The recovery then publishes the slot's events from
+//! their rows and skips the slot, provided that each event has a row or a record. Otherwise the stream delivers them
+//! all, for which exactly-once delivery needs `--force` if Kafka has some of them.
+//!
+//! The stream must skip the commits of a table that entered the publication late, and a slot that Postgres cannot
+//! decode. If such an event has no row, the recovery is refused, and `--force` loses the event.
 
 use std::collections::{HashMap, HashSet};
 
