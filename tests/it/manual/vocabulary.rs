@@ -7,8 +7,8 @@ use super::messages::product_texts;
 use super::{captures, files, read, root};
 use crate::support::command::run;
 
-/// The pages for contributors, which define these terms.
-const INTERNAL_PAGES: [&str; 2] = ["architecture.md", "recovery-internals.md"];
+/// The page for contributors, which defines these terms.
+const INTERNAL_PAGE: &str = "architecture.md";
 
 /// A term does not count as part of an identifier, a path or a placeholder, such as `horizon_stalled`.
 const INTERNAL_TERMS: &str =
@@ -55,7 +55,7 @@ fn an_internal_term_is_detected_in_prose_but_not_in_a_name() {
 fn the_manual_uses_no_internal_term() {
     let mut pages = files("docs");
     pages.retain(|page| is_markdown(page));
-    pages.retain(|page| !INTERNAL_PAGES.iter().any(|name| page.ends_with(name)));
+    pages.retain(|page| !page.ends_with(INTERNAL_PAGE));
     pages.push(root().join("README.md"));
     for page in pages {
         expect_no_internal_terms(&page.to_string_lossy(), &read(&page));
