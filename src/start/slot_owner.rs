@@ -5,6 +5,9 @@
 //!
 //! Any other connector than the owner stops, because a rename and a second connector look alike. A connector that can
 //! resume does not read the other offsets, since that reads the whole topic. It does read them before it drops a slot.
+//!
+//! Postgres does not record who has used a slot, so an owner is missed if its offset is in another store or is
+//! Debezium's. While the offsets cannot be read, `slot.retained.wal.drop.bytes` drops the slot without this check.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

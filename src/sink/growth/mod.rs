@@ -12,6 +12,16 @@
 //!
 //! Unlike a merge inside the consumer, a rule on the database's offsets also covers several tasks, crashes, poison
 //! events and empty partitions.
+//!
+//! Kafka records neither when a topic grew nor when a key moved, so an older event can still be applied last if:
+//!
+//! - A producer moves its keys after the merge has ended, or before the sink has noticed the growth.
+//! - Several tasks first read a grown topic whose oldest records have no moved key. They do not merge.
+//! - A recreated topic grows before its count is stored, or Kafka fails over to a mirror during a merge.
+//! - The source's key format changes during a backlog while `key.converter` stays, or the converter changes when none
+//!   is stored, as at a first start or after a reset.
+//! - A key's timestamps do not ascend, or an event follows a much later timestamp in its partition. Equal timestamps
+//!   are ordered as if the producer used Kafka's default partitioner.
 
 pub(super) mod backlog;
 pub(super) mod window;

@@ -9,6 +9,12 @@
 //!
 //! The operator confirms a rejected start by setting or resetting the offsets. A property would also confirm the next
 //! mistake.
+//!
+//! A sink is wrongly taken for a new one if its inbox is empty and its group has expired, or if its name and
+//! statement change together. Only a first start is compared, and only with stored offsets, so neither a topic that
+//! is added later nor two equal sinks that start at once are noticed. In another cluster, with a wrong topic name, or
+//! with `topics.regex` and no ACL, Kafka answers as if the topics did not exist yet. The start is then stored, and
+//! the inbox looks like a backup once the mistake is corrected.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! The remedy for records that no repair can remove: the table gets a new topic, which a snapshot fills.
+//!
+//! There are no steps for a table whose records are routed by content or by time, or that cannot have an incremental
+//! snapshot. Its topic must be renamed in the file, and filled by one start with `snapshot.mode=always`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,6 +14,10 @@
 //!
 //! The rows are read here instead of by a snapshot of their keys, which would publish a wrong record first, and twice
 //! as many records.
+//!
+//! Nothing warns of a placeholder that stays the last of its key because the row was truncated, or because a `Filter`
+//! drops its delete. A value that is marked as newer can come from a commit that the stream has not reached. If a
+//! crash or a failover loses that commit, the value stays in the topic until a repair.
 
 mod columns;
 mod later;

@@ -1,4 +1,10 @@
 //! Compares a listing of the catalog with the stored definitions, and marks the tables whose topics are outdated.
+//!
+//! A listing shows only the present state, so these changes go unnoticed if they fall between two listings:
+//!
+//! - A column of an enum or a composite type is created and filled, and its type is then altered.
+//! - A partition is added and removed, a new table leaves the publication and returns, or an enum's label is renamed
+//!   and renamed back.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,4 +1,15 @@
 //! Where the connector's settings have sent a table's records, and what a change of those settings does to its topic.
+//!
+//! These changes outdate a topic unnoticed:
+//!
+//! - A setting is changed for one start, and changed back before that start has stored an offset.
+//! - A `Filter` drops records by a header, and the transform that sets the header changes. Only the `Filter` is
+//!   stored.
+//! - A table returns to a topic that is not among its last eight. The topic counts as new, so a snapshot clears the
+//!   warning although deleted rows may remain.
+//! - Another schema registry has other ids, which changes the bytes of Avro keys. A URL does not show that.
+//! - The offset of a topic with unused partitions is lost. Kafka does not record the earlier partition count, so keys
+//!   are then hashed over all partitions.
 
 use std::collections::HashMap;
 

@@ -2,6 +2,11 @@
 //!
 //! The WAL does not show that. It takes a replaced constraint, and a replica identity other than the key, because
 //! Postgres otherwise rejects updates while the key is deferrable.
+//!
+//! The catalog does not show what the constraint was in between, so replacing it under `REPLICA IDENTITY FULL` causes
+//! a snapshot even if it was never deferrable. A deferrable key is missed if the same migration widens a key column,
+//! if it sets and resets the identity of only a partition or an identity `USING INDEX`, or if the key is a unique
+//! index without a constraint before and after.
 
 use super::KnownTables;
 use crate::common::table::Oid;

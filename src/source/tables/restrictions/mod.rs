@@ -15,6 +15,21 @@
 //! | `learning` | Adds the names that have passed |
 //! | `stored`, `upgrade` | The names at a start |
 //! | `guard` | Applies all that to a running connector |
+//!
+//! A value does not show where it was copied from, and the catalog has only the present names. Hidden values are
+//! therefore published in these cases:
+//!
+//! - A migration copies them into a published or accepted column, or under a new name into a table that hides
+//!   nothing. Or it copies filtered rows into a selected table, or an excluded table into one that exists or has
+//!   other columns.
+//! - A table and its hidden column are both renamed, or two columns swap names, and the database is restored from a
+//!   dump before walpost has seen that.
+//! - A column that a wildcard hides is renamed within seconds of its creation.
+//! - A row filter is removed and restored between two listings.
+//! - A renamed column or table was protected only by a transform that removes `before`, or by a `TimestampConverter`
+//!   whose predicate no longer matches.
+//! - A process starts with an older file that lacks a table's exclusion, or that still accepts or includes a column.
+//!   Or that file lacks a rule for a column that an outbox's router reads, and has no dead-letter queue.
 
 mod columns;
 mod copies;

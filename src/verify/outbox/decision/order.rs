@@ -20,6 +20,10 @@
 //! With marking, commit timestamps do not count in a table without a time or sequence column, nor for a row whose
 //! time is earlier than the previous event's commit and whose transaction id is later. A missing topic counts as
 //! compacted if `topic.creation.*` or the broker's default would make it so.
+//!
+//! A compacted topic can therefore keep an older event if a key's versions start again while two of its transactions
+//! overlap, or if rows are updated in a table without a time column. The same holds if the topic does not exist yet,
+//! and the broker's default that would compact it may not be read.
 
 use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};
