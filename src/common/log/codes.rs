@@ -132,16 +132,16 @@ log_codes! {
 
     "Credentials" {
         /// Credentials or a token cannot be obtained or renewed.
-        CredentialsUnavailable = "credentials_unavailable", "credentials.md",
+        CredentialsUnavailable = "credentials_unavailable", "log-codes.md#credentials_unavailable",
             "Check the files, the OAuth endpoint or the AWS role that the message names.";
         /// A remote config provider is unavailable.
-        ConfigProviderUnavailable = "config_provider_unavailable", "credentials.md#config-providers",
+        ConfigProviderUnavailable = "config_provider_unavailable", "security.md#config-providers",
             "Check the route to the Kubernetes API or to AWS.";
         /// A key store, trust store or certificate file cannot be used.
-        KeyStoreInvalid = "key_store_invalid", "credentials.md#key-stores-and-trust-stores",
+        KeyStoreInvalid = "key_store_invalid", "security.md#key-stores-and-trust-stores",
             "Correct the file or its password. A PKCS#12 trust store needs its password too.";
         /// The TLS handshake with a schema registry or another HTTP server has failed.
-        HttpsHandshakeFailed = "https_handshake_failed", "credentials.md#key-stores-and-trust-stores",
+        HttpsHandshakeFailed = "https_handshake_failed", "security.md#key-stores-and-trust-stores",
             "Trust the server's CA certificate, and check its hostname.";
     }
 
@@ -189,7 +189,7 @@ log_codes! {
         /// Row-level security may hide rows from the role.
         RowSecurityHidesRows = "row_security_hides_rows", "log-codes.md#row_security_hides_rows",
             "Give the role `BYPASSRLS`, or [a policy that shows it every \
-             row](postgres-reference.md#row-level-security).";
+             row](postgres.md#row-level-security).";
         /// Postgres cannot send a row, because a value is too large or invalid UTF-8.
         RowUnreadable = "row_unreadable", "log-codes.md#row_unreadable",
             "The printed command skips the rest of that transaction, whose events are lost unless you insert them \
@@ -268,7 +268,7 @@ log_codes! {
         SlotLacksFailover = "slot_lacks_failover", "failover.md#postgres-17-and-later",
             "Stop the connector, and run the printed statement.";
         /// A temporary slot spills a large transaction to the server's disk.
-        SlotSpills = "slot_spills", "preview-and-shadow.md#impact",
+        SlotSpills = "slot_spills", "cli.md#impact-of-shadow",
             "If disk space is short, stop the command.";
         /// A large transaction cannot be spilled to a temporary file, because its directory is full or not writable.
         TransactionSpillFailed = "transaction_spill_failed", "log-codes.md#transaction_spill_failed",
@@ -407,7 +407,7 @@ log_codes! {
         SnapshotRepeated = "snapshot_repeated", "routing.md#snapshots",
             "Let the snapshot finish. Consumers may get duplicates.";
         /// A snapshot does not fit into one Kafka transaction.
-        SnapshotCommittedInParts = "snapshot_committed_in_parts", "exactly-once.md#remaining-duplicates",
+        SnapshotCommittedInParts = "snapshot_committed_in_parts", "kafka.md#remaining-duplicates",
             "If an interruption must not cause duplicates, raise `transaction.max.records` and \
              `producer.override.transaction.timeout.ms`.";
         /// Postgres cannot sort an outbox, so its snapshot is not in order.
@@ -459,7 +459,7 @@ log_codes! {
             "Rename the member or the other header.";
         /// Kafka has deleted pending dead-letter records.
         DeadLettersLost = "dead_letters_lost", "log-codes.md#dead_letters_lost",
-            "[Resend their events](dead-letter-reference.md#lost-records), and keep `retention.ms=-1` on the topic.";
+            "[Resend their events](dead-letter-queue.md#lost-records), and keep `retention.ms=-1` on the topic.";
         /// The retention of a dead-letter topic may delete pending records.
         DeadLettersMayExpire = "dead_letters_may_expire", "log-codes.md#dead_letters_may_expire",
             "Set `retention.ms=-1` and `retention.bytes=-1` on the topic.";
@@ -523,7 +523,7 @@ log_codes! {
         TopicSettingsUnknown = "topic_settings_unknown", "log-codes.md#topic_settings_unknown",
             "Grant that ACL on the topic.";
         /// The transaction has timed out, or another process has the same transactional id.
-        ProducerFenced = "producer_fenced", "exactly-once.md",
+        ProducerFenced = "producer_fenced", "kafka.md#transactions",
             "That is expected after a takeover. Otherwise, raise `producer.override.transaction.timeout.ms`, or give \
              each connector its own transactional id.";
         /// Kafka has not acknowledged records in time.
