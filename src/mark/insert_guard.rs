@@ -62,7 +62,7 @@ impl InsertGuard {
             Some(INSERTED) => failure.within(
                 "marking was rolled back, because it moves a row to another published partition or \
                  inserts into an outbox table, which would publish the event again; see \
-                 docs/marking.md#partitioned-tables",
+                 docs/outbox-reference.md#partitioned-tables",
             ),
             _ => failure,
         })

@@ -84,7 +84,7 @@ pub(crate) async fn check(
     if let Some((table, column)) = find_partition_key_in(tables, &properties) {
         return Ok(Outcome::warning(format!(
             "table {table} is partitioned by {column}; a row that marking would move to \
-             another published partition stays unsent; see docs/marking.md#partitioned-tables"
+             another published partition stays unsent; see docs/outbox-reference.md#partitioned-tables"
         )));
     }
     Ok(match connector.recovery.unsent_condition {

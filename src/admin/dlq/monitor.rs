@@ -269,7 +269,7 @@ impl Counter {
                 "Replay or discard them, and then delete old records from it and its audit topic. \
                  Deleting a pending record loses its event.",
             )
-            .see("docs/dead-letter-reference.md"));
+            .see("docs/dead-letter-queue.md"));
         }
         change
     }

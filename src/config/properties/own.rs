@@ -180,7 +180,7 @@ pub(in super::super) static OWN: Family = Family {
             "mark.sent.statement",
             Kind::Text,
             "",
-            "`UPDATE` or `DELETE` that [marks delivered rows as sent](marking.md). `:ids` is an array \
+            "`UPDATE` or `DELETE` that [marks delivered rows as sent](outbox-reference.md#mark-rows-as-sent). `:ids` is an array \
              of their event ids.",
         ),
         works(

@@ -79,7 +79,7 @@ pub(in crate::config) static ROUTER: Family = Family {
             "computed.text.<name>",
             Kind::Text,
             "",
-            "Template of a [computed column](computed-columns.md) with text, such as \
+            "Template of a [computed column](outbox-reference.md#computed-columns) with text, such as \
              `${headers.tenant}`. Not in Debezium.",
         ),
         works(

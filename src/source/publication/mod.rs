@@ -50,7 +50,7 @@ const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 pub(super) const WAIT_FOR_SLOT: &str = "let the connector run with the old publication until every \
     transaction that was open at the new one's creation has ended and the slot has passed that point";
 
-pub(super) const SWITCH_GUIDE: &str = "docs/postgres-reference.md#replace-a-publication";
+pub(super) const SWITCH_GUIDE: &str = "docs/postgres.md#replace-a-publication";
 
 pub(super) const CHECK_FAILS: &str = "Until then, a check with the new name fails.";
 

@@ -269,7 +269,7 @@ impl Server<'_> {
                 "Set up native slot synchronization. With Patroni, you can instead set slot.failover=false, and turn \
                  that option off in an existing slot, which keeps its events.",
             )
-            .see("docs/postgres-reference.md#a-failover-slot-under-patroni");
+            .see("docs/postgres.md#a-failover-slot-under-patroni");
         Ok(Some(risk))
     }
 

@@ -85,9 +85,10 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
         .expect(2)
         .says(&["\"older\" exists"]);
     fs::remove_file(file(&scene)).unwrap();
-    init(&scene, &other)
-        .expect(0)
-        .says(&[".changes_2.SCHEMA", "docs/change-events-consumers.md"]);
+    init(&scene, &other).expect(0).says(&[
+        ".changes_2.SCHEMA",
+        "docs/change-events-records.md#consumers",
+    ]);
     // A child is listed, because it needs a topic of its own.
     scene.sql("alter table child add primary key (id)");
     let family = ["--change-events", "--table", "parent", "--yes", "--force"];

@@ -1,4 +1,4 @@
-//! The least rights on a broker with an authorizer, as `docs/kafka-reference.md` lists them.
+//! The least rights on a broker with an authorizer, as `docs/kafka.md` lists them.
 
 use crate::support::command::run_files;
 use crate::support::kafka::{Options, Secure};

@@ -23,7 +23,7 @@ use crate::source::{ReplicationSlot, Server};
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 const CONSUMERS: &str = "Snapshots and repairs publish rows again, which ClickHouse can ignore and Flink can count \
-    twice. See docs/change-events-consumers.md";
+    twice. See docs/change-events-records.md#consumers";
 
 /// librdkafka visits all its partitions for each request, which is noticeable above this many topics.
 const MANY_TABLES: usize = 500;

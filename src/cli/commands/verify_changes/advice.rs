@@ -30,7 +30,7 @@ const UNMARKED_ROWS: &str =
 const LIVE_ROWS: &str = "A consumer that treats an old and a new key as one row sees live rows deleted until \
     the snapshot arrives.";
 const JDBC_SINKS: &str = "If this connector unwraps its records, the tombstones of old keys can stop a JDBC sink, \
-    or empty its table if it lags. See docs/change-events-consumers.md#jdbc-sinks";
+    or empty its table if it lags. See docs/change-events-records.md#jdbc-sinks";
 const KEEP_OLD_KEYS: &str = "If the consumers were migrated too, the old keys can stay instead; walpost then cannot \
     delete them later, and each comparison that finds them brings the warning back.";
 const NEW_TOPIC: &str = "The remedy is a new topic and a snapshot. The present topic then gets no more records, so \
@@ -39,7 +39,7 @@ const NEW_TOPIC: &str = "The remedy is a new topic and a snapshot. The present t
 const MOVES_WITHOUT_ROWS: &str = "its records move to the new topic too, but no incremental snapshot can publish its \
     existing rows there. To publish them, start once with snapshot.mode=always.";
 const REPAIRED_ROWS: &str = "warning: a repair can mislead consumers that sum records or sort them by source.lsn; \
-    see docs/change-events-consumers.md";
+    see docs/change-events-records.md#consumers";
 
 pub(super) struct Advice<'a> {
     pub(super) outcome: &'a Outcome,
@@ -266,9 +266,7 @@ impl Advice<'_> {
             }
         }
         if has_refused {
-            out.paragraph(
-                "for refused keys, see docs/verify-changes-reference.md#limits-of-a-repair",
-            );
+            out.paragraph("for refused keys, see docs/recovery-reference.md#limits-of-a-repair");
         }
     }
 

@@ -241,7 +241,7 @@ fn describe(
             let publish = Step::setting(instruction, "column.include.list", &format!("{listed},{root}[.].*"));
             keep_table_hidden(connector, problem, &names)
                 .step(publish.manual())
-                .see("docs/change-events-tables.md#a-new-table-outside-the-include-list")
+                .see("docs/change-events-tables.md#withheld-tables")
         }
         Cause::RowFilter(filter) => {
             let mut problem = Diagnostic::new(format!("{label} has lost its row filter"));

@@ -102,7 +102,10 @@ fn the_advised_commands_replace_old_keys_in_one_and_in_several_partitions() {
     ]);
     let output = paste(&refused.stdout, "--delete-old-keys --max-deletes 102");
     assert!(output.contains("103 rows and 102 deletes"), "{output}");
-    assert!(output.contains("change-events-consumers.md"), "{output}");
+    assert!(
+        output.contains("change-events-records.md#consumers"),
+        "{output}"
+    );
     assert_eq!(live_keys(&site, "item"), 101);
     assert_eq!(live_keys(&site, "orders"), 2);
     assert_eq!(marks(&mut site), ["item second_snapshot_due"]);

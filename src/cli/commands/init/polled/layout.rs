@@ -85,7 +85,7 @@ impl<'t> Layout<'t> {
                  another insert",
                 table.label(),
                 column.name
-            )).detail("Write the connector file yourself.").see("docs/marking.md#partitioned-tables"));
+            )).detail("Write the connector file yourself.").see("docs/outbox-reference.md#partitioned-tables"));
         }
         if !matches!(marker, Marker::None)
             && let Some(described) = Catalog::new(session).table_named(&table.label()).await?
