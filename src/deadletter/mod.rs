@@ -16,6 +16,10 @@
 //! The pending count comes from the two topics, not from the pipeline, so it is the same in every mode and
 //! process. `fleet` runs it on its own thread, also for a stopped connector. It reads only new records, and
 //! starts over after a deletion.
+//!
+//! An event without an aggregate id, or a sink's record without a key, blocks nothing. A source's replay that crashes
+//! can publish one chunk of records again. In cluster mode, a stopped connector exports no metrics, and so no pending
+//! count; a paused one does.
 
 mod advice;
 mod audit;

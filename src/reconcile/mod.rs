@@ -11,6 +11,9 @@
 //!
 //! One statement reads business rows and events, so they share a snapshot. Cleanup records its cutoff before
 //! deleting, and reconcile reads it after finding an event absent, so both can run at once.
+//!
+//! A key whose events the cleanup may have deleted is unknown, and its read model is compared with the business row.
+//! A repair that changes no row leaves its key a difference.
 
 mod check;
 mod compare;

@@ -1,4 +1,7 @@
 //! Apicurio's registry API, versions 2 and 3.
+//!
+//! Apicurio's converter reuses one global id for equal schemas on several topics, while walpost uses each artifact's
+//! own id. In front of a key, that id takes part in choosing the partition.
 
 use serde_json::{Value, json};
 

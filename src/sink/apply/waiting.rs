@@ -4,6 +4,9 @@
 //! which needs neither a migration nor another privilege. Its `event_id` is `version:aggregate`, and its
 //! `digest` is [`Original::encode`]. The row commits with the waiting event. Rows are deleted periodically,
 //! because `inbox_repair` also ends a wait.
+//!
+//! With `delta`, a statement that uses `:headers` or `:value` makes the sink slower. If a sink has run without
+//! versions, the inbox has none for its keys, so their first versioned events wait until `inbox_repair` sets one.
 
 use serde_json::json;
 

@@ -6,6 +6,9 @@
 //!
 //! A record without an id header has the id `topic-partition-offset`, followed by `@` and the topic id if the topic
 //! was replaced, and by `#` and the leader epoch if the log was truncated.
+//!
+//! The digest includes the type, so after a change of `apply.type.header` a duplicate can seem to reuse its id, and
+//! is then poison.
 
 use std::borrow::Cow;
 
