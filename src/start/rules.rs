@@ -1,6 +1,11 @@
 //! Compares the stored offset with the slot and the server. No I/O.
 //!
-//! Each row of the table in docs/architecture.md has a test here.
+//! A slot that is ahead of the offset is a gap, because Postgres would silently skip to the slot's position. So is a
+//! missing or invalidated slot, and a server that lacks the offset's WAL.
+//!
+//! A recovery or a configured snapshot replaces the stop, unless the offset is from elsewhere, the slot is another
+//! connector's, or a new `publication.name` would lose changes. No start passes a gap on a server that may be a clone,
+//! because it would write to the original's topics and offset.
 
 use super::decision::{Decision, Policy, SlotFate};
 use crate::common::diagnostic::Step;
