@@ -7,6 +7,8 @@ use crate::common::hash::fnv1a;
 use crate::config::KafkaProperties;
 
 /// A value of the producer property `partitioner`. The names are librdkafka's.
+///
+/// The topics for offsets, configurations and statuses, and a sink's dead-letter queue, always use murmur2.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum KeyPartitioner {
     /// Java's.
