@@ -4,6 +4,8 @@
 //! publishes all rows again. So are heartbeats whose topic does not exist, transaction metadata on only one
 //! side, and a topic that appeared during the window although neither the file nor the broker would have
 //! created it.
+//!
+//! A check for which shadow lacks the ACL is reported as `unchecked`, and does not affect the exit code.
 
 use super::causes::Cause;
 use super::omitted::OmittedTables;

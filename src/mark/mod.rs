@@ -10,6 +10,8 @@
 //!
 //! Marking must not cause events. Updates are therefore never events with marking, and `insert_guard` covers
 //! inserts.
+//!
+//! At a shutdown, marking the delivered rows can delay the exit beyond `task.shutdown.graceful.timeout.ms`.
 
 mod ids;
 mod insert_guard;

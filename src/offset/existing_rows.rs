@@ -2,6 +2,11 @@
 //!
 //! A missing offset does not show that nothing is owed: the slot may have been created by hand, or the offset
 //! deleted during a snapshot, or lost with all topics.
+//!
+//! A whole snapshot ends the warning: one with `snapshot.mode=always`, or incremental snapshots of all tables with no
+//! restart between them. A snapshot is not whole if a filter, including `mark.unsent.condition`, leaves rows out, so
+//! a connector that marks rows needs them set back to unsent, and a dismissal afterwards. An initial snapshot counts
+//! as whole when it begins.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,9 @@
 //!
 //! The default recovery only replaces a stop, so that it cannot stop a connector that would stream. If an automatic
 //! recovery is refused while the slot can still deliver events, the next attempt streams without a recovery.
+//!
+//! With `snapshot.mode=always`, a start takes its snapshot instead of a recovery. On a replica that lacks the slot, a
+//! start waits for the promotion, so a recovery on a server that stays a replica needs a slot that was created there.
 
 use super::clones::reject_clone;
 use super::decision::{Decision, SlotFate};

@@ -2,6 +2,9 @@
 //!
 //! The new offset is stored first, as the newest of its slot. If the command is interrupted before it has deleted the
 //! old one, both exist, and a second run only deletes.
+//!
+//! The offset keeps its unfinished snapshots, hidden names, warnings and verified position. If the host or port
+//! changes with the name, a start before this command may take the old offset for that of a clone, and only warn.
 
 use std::collections::BTreeSet;
 

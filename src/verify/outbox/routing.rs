@@ -2,6 +2,8 @@
 //!
 //! A comparison routes every row with the configuration that it is given. A row that was published with another one
 //! may have another topic, key or value, or no record at all, so its absence proves no loss.
+//!
+//! A comparison with the previous file can still find such a row's record.
 
 use super::horizon::ServerReading;
 use crate::common::hash::fnv1a;

@@ -10,6 +10,8 @@
 //!   the server's statistics less those that `cleanup.sql` has counted, and a recovery needs the same number.
 //!   The difference is immune to a cleanup during the gap. The statistics lag, so the offset keeps its highest
 //!   value, and a recovery waits for them.
+//!
+//! The `removed_rows` of a recovery can be too high if other producers write to the same topics.
 
 mod gap;
 

@@ -1,4 +1,7 @@
 //! The time of sending as a marker.
+//!
+//! If an application writes a zero time for unsent rows, `init` sees that only in the column's default, or in a row
+//! that is unsent while it runs.
 
 use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, any};
