@@ -340,6 +340,7 @@ impl Series<'_> {
             None,
             proof.verified_through_timestamp_seconds,
         );
+        // The count is stored with the offset. It may leave out a row that was updated before it was compared.
         self.gauge(
             "walpost_verified_events",
             "Events that background verification has found published, dead-lettered or dropped",

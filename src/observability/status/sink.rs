@@ -138,6 +138,7 @@ impl Series<'_> {
         let Some(backlog) = board.backlog_now() else {
             return;
         };
+        // If a sink with another database has joined the consumer group, the partitions of that sink count too.
         for (topic, records) in &backlog.records {
             self.gauge(
                 "walpost_lag_records",

@@ -1,5 +1,5 @@
 //! Secrets and ConfigMaps from the Kubernetes API, with the pod's service account. The variables
-//! that override it are those of the Java client in Strimzi's providers.
+//! that override it are those of the Java client in Strimzi's providers. Kubeconfig files are not read.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //!
 //! A file that was read from a pipe is not watched. The properties of a Debezium Server file are reported under the
 //! names into which they are translated.
+//!
+//! An edit goes unnoticed if it changes only a secret, or replaces a file that is mounted into a container by itself,
+//! because the container keeps seeing the old file. An edit changes no level, readiness, metric or exit code.
 
 mod comparable;
 mod report;

@@ -3,6 +3,8 @@
 //! Repeated sections are merged, and the credentials file overrides the config file. An unreadable file or a
 //! malformed line in any profile is an error, unless an earlier source has provided the keys and the region is
 //! known. Files below a home directory that cannot be entered count as missing.
+//!
+//! Unlike in the AWS CLI, no profile inherits from `[DEFAULT]`, and variables in paths are not expanded.
 
 use std::io;
 use std::path::Path;
