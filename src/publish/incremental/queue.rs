@@ -104,7 +104,8 @@ pub(super) struct Discovery {
     pub(super) losses: Vec<LostRestriction>,
     /// The OIDs of the tables whose losses a request has accepted.
     pub(super) accepted: HashSet<Oid>,
-    /// A warning for each newly attached partition whose changes Postgres 14 may not send.
+    /// A warning for each newly attached partition whose changes Postgres 14 may not send. If a table had writes
+    /// before it was attached, Postgres 13 and 14 omit its changes until the replication connection is opened again.
     pub(super) unsent_partitions: BTreeSet<String>,
 }
 

@@ -1,5 +1,9 @@
 //! The columns that nobody has decided on: how they are left out of records, and the lines that decide on them.
 //!
+//! A first start accepts the columns that exist. After that, these are undecided: a new column of a table that hides
+//! one, a new column with a name that another table hides, a hidden column that no rule matches any more, and a column
+//! that its mask or truncation does not hide. A wildcard in the accept list accepts only new columns.
+//!
 //! A copy and a restored dump leave no trace in the catalog, so a harmless new column is undecided too. Most are
 //! harmless, so the column is left out and the stream continues: a snapshot can add a missing column, whereas a
 //! published value cannot be taken back.
