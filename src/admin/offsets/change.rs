@@ -129,7 +129,7 @@ async fn raise_unknown_rules(store: &OffsetStore, source: &SourceConnector) -> R
             "Change them to the current names before you start the connector. It publishes no existing rows until \
              you have confirmed its rules.",
         )
-        .see("docs/hide-columns.md#a-mask-or-filter-no-longer-applies");
+        .see("docs/change-events-tables.md#withheld-tables");
         warn!(LogCode::TableWithheld, message = warning.as_field());
     }
     Ok(())

@@ -220,10 +220,10 @@ log_codes! {
             "The slot was recreated or read by another client, or the offset is an old copy. Stop any other client, \
              and [recover](recovery.md) the events.";
         /// walpost has dropped the slot, because it retained too much WAL.
-        SlotDropped = "slot_dropped", "wal-retention.md#limits-in-walpost",
+        SlotDropped = "slot_dropped", "postgres.md#when-walpost-drops-its-slot",
             "Fix what stalled the connector, and [recover](recovery.md) the events.";
         /// The slot retains too much WAL, and could not be dropped.
-        SlotDropFailed = "slot_drop_failed", "wal-retention.md#limits-in-walpost",
+        SlotDropFailed = "slot_drop_failed", "postgres.md#when-walpost-drops-its-slot",
             "Restore delivery, or fix the cause that the message names, before the disk is full.";
         /// The slot is dropped at shutdown, because of `slot.drop.on.stop`.
         SlotDropOnStop = "slot_drop_on_stop", "log-codes.md#slot_drop_on_stop",

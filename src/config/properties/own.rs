@@ -113,7 +113,7 @@ pub(in super::super) static OWN: Family = Family {
             "slot.retained.wal.drop.bytes",
             Kind::Number(0, i64::MAX),
             "0",
-            "Retained WAL at which to [drop the slot](wal-retention.md#limits-in-walpost) and exit with code 3. \
+            "Retained WAL at which to [drop the slot](postgres.md#when-walpost-drops-its-slot) and exit with code 3. \
              Undelivered events are lost unless they are recovered. 0 disables it. Only for an outbox.",
         ),
         works(

@@ -69,7 +69,7 @@ fn refusal(sink: &SinkConnector, letters: usize) -> Failure {
     ))
     .detail("The sink would apply later events of a blocked key, and a replay would then overwrite newer state.")
     .caveat("To accept such overwrites and release the keys, set errors.deadletterqueue.order=none instead.")
-    .see("docs/dead-letter-queue.md#in-a-sink");
+    .see("docs/dead-letter-queue.md#ordering-by-aggregate");
     if sink.errors.dead_letters.is_none() {
         let name_topic = Step::temporary_setting(
             "Name the previous dead-letter topic in place of TOPIC",
