@@ -203,7 +203,10 @@ fn a_previous_slot_that_another_connector_uses_is_not_advised() {
 
 #[test]
 fn a_recovery_that_adds_the_table_to_the_publication_does_not_advise_itself() {
-    let mut outbox = Outbox::new("advice").set("offset.gap.strategy", "stop");
+    // A start repeats the warning until the slot has passed the change of the publication.
+    let mut outbox = Outbox::new("advice")
+        .allowing_codes(&["table_published_late"])
+        .set("offset.gap.strategy", "stop");
     outbox.deliver(1..=1);
     let publication = outbox.scene.name.clone();
     outbox.scene.sql(&format!(

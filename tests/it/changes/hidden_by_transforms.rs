@@ -138,7 +138,7 @@ fn a_table_that_is_renamed_during_an_upgrade_gets_no_snapshot_without_its_transf
         "alter table people rename to old; alter table plain rename to other;
          alter table item_a rename to item_b",
     );
-    let mut walpost = start(&scene, &connector, &["table_withheld"]);
+    let mut walpost = start(&scene, &connector, &["name_unmatched", "table_withheld"]);
     walpost.wait_complaint(&[LOSS]);
     walpost.stop();
     for table in ["old", "other", "item_b"] {

@@ -251,6 +251,7 @@ fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
         "rows_changed_without_events",
         "session_blocked",
         "table_not_published",
+        "table_published_late",
         "table_renamed",
     ]);
     for change in [

@@ -177,6 +177,7 @@ fn one_schema_per_tenant() {
     let mut page = Procedure::open("docs/outbox-reference.md", "One schema per tenant");
     let mut outbox = shop()
         .allowing_codes(&[
+            "name_unmatched",
             "recovery_completed",
             "table_not_published",
             "table_published_late",
