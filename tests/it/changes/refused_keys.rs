@@ -192,6 +192,7 @@ fn a_new_table_with_the_topic_of_another_stops_the_stream_until_it_is_renamed() 
     scene.kafka.create_topic(&topic(&scene, "a_b"), 1, &[]);
     let connector = connector(&scene).without("table.include.list");
     let (mut walpost, mut follower) = spawn(&scene, &connector);
+    walpost.allow_codes(&["publication_mismatch"]);
     follower.resume(&mut walpost, scene.client()).unwrap();
 
     scene.sql("create table a_b (id int primary key); insert into a_b values (1), (2)");

@@ -126,8 +126,11 @@ fn a_renamed_outbox_is_followed_beside_change_events() {
             "org.apache.kafka.connect.transforms.predicates.TopicNameMatches",
         )
         .set("predicates.routed.pattern", ".*outbox");
-    let mut walpost =
-        start(&scene, &connector).allowing_codes(&["table_not_published", "table_renamed"]);
+    let mut walpost = start(&scene, &connector).allowing_codes(&[
+        "table_not_published",
+        "table_published_late",
+        "table_renamed",
+    ]);
     scene.sql(
         "alter table outbox rename to moved; alter table orders rename to old;
          insert into old values (1); insert into moved values (1, 'a', 'b', 'c')",

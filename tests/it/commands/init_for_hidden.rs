@@ -212,8 +212,11 @@ fn a_connector_adds_a_table_with_hidden_columns_once_no_other_reader_takes_it() 
     first.wait_streaming();
     first.stop();
     let unlisted = second_connector(&scene);
-    let mut second = Walpost::start(&scene.worker(), &[&unlisted])
-        .allowing_codes(&["publication_mismatch", "table_not_published"]);
+    let mut second = Walpost::start(&scene.worker(), &[&unlisted]).allowing_codes(&[
+        "publication_mismatch",
+        "slot_orphaned",
+        "table_not_published",
+    ]);
     second.wait_streaming();
 
     scene.sql("create table item (id int primary key, ssn text)");

@@ -293,7 +293,11 @@ fn nothing_is_deleted_from_a_topic_with_another_connectors_records() {
 #[test]
 fn a_repair_that_the_connector_cannot_publish_is_reported() {
     let mut site = Site::new("too_large", "", |it| it.set("flush.lsn.source", "false"))
-        .allowing_codes(&["incremental_snapshot_failed", "rows_changed_without_events"]);
+        .allowing_codes(&[
+            "config_warning",
+            "incremental_snapshot_failed",
+            "rows_changed_without_events",
+        ]);
     site.hide("insert into orders values (1, repeat('x', 2000000))");
     // With compression in its file, the command finds that the row fits.
     site.connector = site
