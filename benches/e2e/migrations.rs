@@ -20,15 +20,18 @@ const LIMIT: Duration = Duration::from_secs(600);
 const HIDDEN: &str = "hidden-value";
 
 pub(crate) fn withheld(stage: &Stage, options: &Options) {
-    compare_sizes("withheld", options, |count| withhold(stage, count));
+    compare_sizes("withheld", options.rows(3_000), |count| {
+        withhold(stage, count)
+    });
 }
 
 pub(crate) fn comparisons(options: &Options) {
-    compare_sizes("comparisons", options, compare);
+    // More tables need several comparisons, between which the duty cycle makes the connector pause.
+    compare_sizes("comparisons", options.rows(1_000), compare);
 }
 
-fn compare_sizes(part: &str, options: &Options, measure: impl Fn(usize) -> Vec<Cost>) {
-    let count = usize::try_from(options.rows(3_000)).unwrap();
+fn compare_sizes(part: &str, tables: u64, measure: impl Fn(usize) -> Vec<Cost>) {
+    let count = usize::try_from(tables).unwrap();
     let [usual, large] = [count / 10, count].map(|count| {
         report::headline(&format!("{part}: {count} tables with one row each"));
         measure(count)
