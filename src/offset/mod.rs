@@ -99,8 +99,8 @@ use crate::kafka::TopicLedger;
 use crate::producer::{Committed, Delivered};
 
 /// Proof that an offset is durable. Only this module creates one: after writing a
-/// [`crate::producer::Delivered`], or from the [`crate::producer::Committed`] transaction that
-/// contained the offset.
+/// [`crate::producer::Delivered`] or the same offset again, or from the [`crate::producer::Committed`]
+/// transaction that contained the offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Stored(ResumePoint);
 
@@ -455,19 +455,18 @@ impl OffsetStore {
         written.map(|()| Stored(at))
     }
 
-    /// Stores the current outbox tables with an unchanged offset: the last one stored, or the one
-    /// at which the stream started. There is nothing new to confirm to the slot.
+    /// Stores the current metadata at an unchanged LSN: the last one stored, or the one at which the stream started.
     ///
     /// # Errors
-    /// The tables may not be stored.
-    pub(crate) async fn store_tables(
+    /// The metadata may not be stored.
+    pub(crate) async fn store_again(
         &self,
         at: ResumePoint,
         partial: Option<Partial>,
-    ) -> Result<(), Failure> {
-        self.backend
-            .write(Some(self.state.encode(at, partial)))
-            .await
+    ) -> Result<Stored, Failure> {
+        let draft = self.state.encode(at, partial);
+        self.backend.write(Some(draft)).await?;
+        Ok(Stored(at))
     }
 
     /// Marks a snapshot as in progress, so that a crash during it is detected. Call this before

@@ -244,6 +244,13 @@ impl Scene {
         self.number(&sql).map(|pid| pid.try_into().unwrap())
     }
 
+    /// The pid of the server's background writer.
+    pub(crate) fn background_writer(&mut self) -> u32 {
+        let sql =
+            "select pid::bigint from pg_stat_activity where backend_type = 'background writer'";
+        self.number(sql).unwrap().try_into().unwrap()
+    }
+
     /// Waits until this many sessions of the database wait for a lock.
     #[track_caller]
     pub(crate) fn wait_blocked(&self, sessions: i64) {

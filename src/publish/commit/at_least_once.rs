@@ -31,7 +31,7 @@ pub(super) struct AtLeastOnce {
     since_write: Unstored,
     /// The producer's count of acknowledged records at the last delivered offset.
     acknowledged_records: u64,
-    in_progress: Option<Write<'static, Option<Stored>>>,
+    in_progress: Option<Write<'static, Stored>>,
     timer: Timer,
 }
 
@@ -92,8 +92,8 @@ impl AtLeastOnce {
         Some(self.written_at? + self.store.load_interval()?.min(self.flush_interval))
     }
 
-    /// Starts writing the waiting offset or, without one, a change of the outbox tables.
-    fn start_write(&mut self, position: &mut Position) -> Option<Write<'static, Option<Stored>>> {
+    /// Starts writing the waiting offset or, without one, the last offset with new metadata.
+    fn start_write(&mut self, position: &mut Position) -> Option<Write<'static, Stored>> {
         if let Some((delivered, partial)) = self.waiting.take() {
             let written = self.unstored(&delivered, position);
             self.schedule.on_write(written, Instant::now());
@@ -102,18 +102,18 @@ impl AtLeastOnce {
             self.since_write = Unstored::default();
             position.stored = Some((delivered.resume_point(), partial));
             let store = Arc::clone(&self.store);
-            return Some(Box::pin(async move {
-                store.store(delivered, partial).await.map(Some)
-            }));
+            return Some(Box::pin(
+                async move { store.store(delivered, partial).await },
+            ));
         }
         let (at, partial) = position
             .stored
             .filter(|_| self.store.has_unstored_metadata())?;
         self.idle_schedule.on_write(false, Instant::now());
         let store = Arc::clone(&self.store);
-        Some(Box::pin(async move {
-            store.store_tables(at, partial).await.map(|()| None)
-        }))
+        Some(Box::pin(
+            async move { store.store_again(at, partial).await },
+        ))
     }
 }
 
@@ -188,7 +188,7 @@ impl Committer for AtLeastOnce {
         if written.is_ok() {
             self.store.on_stored();
         }
-        Poll::Ready(written)
+        Poll::Ready(written.map(Some))
     }
 
     fn idle_lsn(&self, position: &Position, _producer: &Producer) -> Option<Lsn> {

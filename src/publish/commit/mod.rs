@@ -88,8 +88,7 @@ pub(super) trait Committer {
         producer: &Producer,
     ) -> Option<Lsn>;
 
-    /// Ready when an offset is durable; with `None` if only the outbox tables were updated, or the write of an idle
-    /// offset has begun.
+    /// Ready when an offset is durable; with `None` if the write of an idle offset has begun.
     fn poll_stored(
         &mut self,
         position: &mut Position,

@@ -140,6 +140,11 @@ pub(super) async fn set_up(
         Start::Decided(Decision::Resume { at, partial, .. }) => {
             let store = ready.store.describe();
             info!(lsn = %at.lsn(), store, "resuming from the stored offset");
+            // A crash or a command has left the slot behind. Only a write lets the stream confirm the offset, and an
+            // idle server may never cause one.
+            if ready.facts.confirmed() < Some(at.lsn()) {
+                ready.store.write_requests().add();
+            }
             Next::Stream(use_existing_slot(context, ready, at, partial, true).await?)
         }
         Start::Decided(Decision::Done) => {

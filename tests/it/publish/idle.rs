@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::kafka::Options;
 use crate::support::postgres::Shutdown;
@@ -31,6 +33,34 @@ fn the_slot_follows_while_only_other_tables_are_written() {
                 .get("walpost_lag_seconds", &[("stage", "delivered")])
                 .is_some_and(|age| age == 0.0)
     });
+}
+
+/// A crash or `walpost recover` leaves the slot behind the offset, and commands wait for the slot.
+#[test]
+fn a_start_confirms_its_offset_although_the_server_writes_nothing() {
+    let postgres = Postgres::private(&[("autovacuum", "off")]);
+    let mut scene = Scene::on("idle", postgres, Kafka::shared());
+    // It would write a record within 15 s, which a later offset could follow.
+    let background_writer = scene.background_writer();
+    cleanup::signal(background_writer, Signal::STOP);
+    for (exactly_once, events) in [(false, 1), (true, 2)] {
+        let worker = scene.worker_for(exactly_once);
+        let unconfirming = scene.connector().set("flush.lsn.source", "false");
+        let mut walpost = Walpost::start(&worker, &[&unconfirming]);
+        walpost.allow_codes(&["config_warning"]);
+        walpost.wait_streaming();
+        scene.sql("insert into other (note) values ('something to confirm')");
+        let position = scene.position();
+        scene.event("k", 1);
+        scene.tail("order").at_least(events);
+        walpost.stop();
+        assert!(scene.confirmed().unwrap() < position);
+
+        let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+        scene.wait_confirmed(position);
+        walpost.stop();
+    }
+    cleanup::signal(background_writer, Signal::CONT);
 }
 
 /// A keepalive's position confirms nothing that still waits for Kafka. Positions are in a file: in a

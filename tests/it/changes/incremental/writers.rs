@@ -61,10 +61,7 @@ fn a_chunk_does_not_wait_for_the_unflushed_wal_of_an_open_transaction() {
     create_topics(&scene, &["orders"]);
     let mut walpost = start(&scene, &without_rows(&scene));
     // The background writer would cause a flush every 15 s.
-    let background_writer = scene
-        .number("select pid::bigint from pg_stat_activity where backend_type = 'background writer'")
-        .map(|pid| u32::try_from(pid).unwrap())
-        .unwrap();
+    let background_writer = scene.background_writer();
     cleanup::signal(background_writer, Signal::STOP);
     let mut worker = scene.connect();
     let mut take_job = || {
