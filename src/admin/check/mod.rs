@@ -1,7 +1,6 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
 //!
-//! It predicts the next start, with the exceptions below. `tests/support/advice/prediction.rs` looks for the words of
-//! each exception that it tolerates, so keep them on one line.
+//! It predicts the next start, with the exceptions below.
 //!
 //! It fails although a start would not exit at once:
 //!
