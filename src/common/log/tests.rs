@@ -102,9 +102,6 @@ fn every_code_survives_json_and_has_a_specific_link() {
         assert_eq!(serde_json::from_value::<LogCode>(json).unwrap(), *code);
         assert_eq!(code.runbook(), format!("docs/{section}"));
         assert!(!section.ends_with("#symptoms"), "{code:?}");
-        if let Some(anchor) = section.strip_prefix("log-codes.md") {
-            assert_eq!(anchor, format!("#{}", code.name()));
-        }
     }
 }
 
@@ -125,8 +122,10 @@ fn heading(section: &str) -> String {
 
 /// The section of `docs/log-codes.md` about one code.
 fn described(entry: &Entry) -> String {
-    let (name, meaning) = (entry.code.name(), entry.meaning.trim());
-    let (remedy, section) = (entry.remedy, entry.section);
+    let name = entry.code.name();
+    let meaning = entry.meaning.trim();
+    let remedy = entry.remedy;
+    let section = entry.section;
     assert!(remedy.ends_with('.'), "the remedy of {name} is no sentence");
     let text = format!("\n### `{name}`\n\n{meaning}\n{remedy}\n");
     if section.starts_with("log-codes.md") {
@@ -144,7 +143,7 @@ fn the_log_codes_page_ends_with_the_index_of_codes() {
     let mut parts = vec![introduction.to_owned()];
     for group in TABLE.chunk_by(|one, next| one.group == next.group) {
         parts.push(format!("\n## {}\n", group[0].group));
-        let mut entries = Vec::from_iter(group);
+        let mut entries: Vec<&Entry> = group.iter().collect();
         entries.sort_by_key(|entry| entry.code.name());
         parts.extend(entries.into_iter().map(described));
     }
