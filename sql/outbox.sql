@@ -102,8 +102,9 @@ CREATE TABLE IF NOT EXISTS outbox (
     PRIMARY KEY (id)
 );
 
--- Adds these columns to an older table, but not seq; see docs/outbox.md. Inserts queue behind the lock
--- request, so behind a long transaction it fails with a lock timeout; run the file again.
+-- Adds these columns to an older table, but not seq; see docs/outbox-reference.md#sequence-column.
+-- Inserts queue behind the lock request, so behind a long transaction it fails with a lock timeout; run
+-- the file again.
 DO $$
 BEGIN
     IF (SELECT count(*) < 3 FROM pg_attribute

@@ -6,7 +6,8 @@
 //!
 //! The offset's member `walpost_topics` has the ledger as a JSON array of the cluster's id and an object with a
 //! `StoredEntry` for each topic. It survives `offsets set`, `offsets adopt`, `offsets reset` and a move to another
-//! database.
+//! database. Kafka does not record a topic's earlier partition count, so if the ledger is lost, keys are hashed over
+//! all partitions without a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

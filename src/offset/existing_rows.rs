@@ -4,9 +4,8 @@
 //! deleted during a snapshot, or lost with all topics.
 //!
 //! A whole snapshot ends the warning: one with `snapshot.mode=always`, or incremental snapshots of all tables with no
-//! restart between them. A snapshot is not whole if a filter, including `mark.unsent.condition`, leaves rows out, so
-//! a connector that marks rows needs them set back to unsent, and a dismissal afterwards. An initial snapshot counts
-//! as whole when it begins.
+//! restart between them. A snapshot is not whole if it leaves out a table, or if an override or `mark.unsent.condition`
+//! selects its rows. A whole initial snapshot ends the warning as soon as it begins.
 
 use serde::{Deserialize, Serialize};
 

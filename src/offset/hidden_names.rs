@@ -5,13 +5,13 @@
 //!
 //! The names belong to no LSN. A name that was decided on stays decided, so a replay passes with newer names.
 //!
-//! The member `walpost_hidden_names` has them as a string of JSON, and is absent if the connector has never had
-//! anything to hide. It survives `offsets set` and a move to another database, where the OIDs become 0 and the column
-//! numbers are dropped. If it is unreadable, a start exits with code 3.
+//! The member `walpost_hidden_names` has them as a string of JSON. It survives `offsets set` and a move to another
+//! database, where the OIDs become 0 and the column numbers are dropped. If it is unreadable, a start exits with code
+//! 3.
 //!
-//! A table that hides no column lists only the names that other tables hide. An undecided column is also stored as
-//! `unlisted`, so that 0.10.0 stops at it. 0.10.0 discards `matched`. 0.9.0 and earlier stored `restrictions` and
-//! `guarded` in `walpost_snapshot_tables` instead, which the first start replaces with names.
+//! An undecided column is also stored as `unlisted`, so that 0.10.0 stops at it. 0.10.0 discards `matched`. 0.9.0 and
+//! earlier stored `restrictions` and `guarded` in `walpost_snapshot_tables` instead, which the first start replaces
+//! with names.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;

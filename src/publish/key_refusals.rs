@@ -1,7 +1,4 @@
 //! Refuses the tables whose records could replace or delete other rows than their own, and says what to do.
-//!
-//! No column is ever left out of a key, because different rows would then share it. A key with a column that Postgres
-//! does not publish, or that `include.unknown.datatypes=false` leaves out, is therefore rejected.
 
 use super::new_topic::new_topic_settings;
 use crate::common::diagnostic::Step;

@@ -1,6 +1,8 @@
 //! Finds the columns that records lack although no rule hides them.
 //!
-//! It alone decides that a key lacks a column, for `check`, the first start and each row.
+//! It alone decides that a key lacks a column, for `check`, the first start and each row. Different rows would share
+//! such a key, so a key is rejected if Postgres does not publish one of its columns, or if
+//! `include.unknown.datatypes=false` leaves one out.
 
 use super::changes::with_record_key;
 use super::columns::Table;

@@ -2,8 +2,9 @@
 //!
 //! The slot may have been created by hand, or the offset may have been deleted, or lost with all topics.
 //!
-//! The rules that hide values cannot be checked if a topic has had records, a rule matches nothing, a transform hides
-//! values, or `column.rule.mismatch.strategy` is `warn`. The start then warns instead of taking a snapshot.
+//! If the connector hides values by name, its rules cannot be checked if a topic has had records, a rule matches
+//! nothing, a transform hides values, or `column.rule.mismatch.strategy` is `warn`. The start then warns instead of
+//! taking a snapshot.
 
 use super::StartupFacts;
 use super::decision::{Decision, SlotFate};

@@ -3,8 +3,8 @@
 //! A clone has the original's identity and an older WAL, like a restored server or a promoted standby. But those
 //! replace the original, whereas a clone runs beside it, and usually has another address.
 //!
-//! A clone with the original's address or a new timeline is not recognized if the original's connector has stored no
-//! offset since the clone started. A clone whose slot has no gap is not checked.
+//! A clone that has the original's address or a new timeline, or that is a standby, is not recognized if the original's
+//! connector has stored no offset since the clone started. A clone whose slot has no gap is not checked.
 
 use super::plan::{NoPlan, Request};
 use super::probes::Answers;

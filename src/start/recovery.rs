@@ -1,7 +1,8 @@
 //! Decides whether a start begins with a recovery, and of which kind. No I/O.
 //!
 //! The default recovery only replaces a stop, so that it cannot stop a connector that would stream. If an automatic
-//! recovery is refused while the slot can still deliver events, the next attempt streams without a recovery.
+//! recovery is refused because the outbox may lack rows, and the slot can still deliver its events, the next attempt
+//! streams without a recovery.
 //!
 //! With `snapshot.mode=always`, a start takes its snapshot instead of a recovery. On a replica that lacks the slot, a
 //! start waits for the promotion, so a recovery on a server that stays a replica needs a slot that was created there.

@@ -1,7 +1,8 @@
 //! Compares the stored offset with the slot and the server. No I/O.
 //!
-//! A slot that is ahead of the offset is a gap, because Postgres would silently skip to the slot's position. So is a
-//! missing or invalidated slot, and a server that lacks the offset's WAL.
+//! A slot that is ahead of the offset is a gap, because Postgres would silently skip to the slot's position.
+//! `offset.mismatch.strategy` can accept that gap. A missing or invalidated slot is a gap too, and so is a server that
+//! lacks the offset's WAL.
 //!
 //! A recovery or a configured snapshot replaces the stop, unless the offset is from elsewhere, the slot is another
 //! connector's, or a new `publication.name` would lose changes. No start passes a gap on a server that may be a clone,

@@ -7,7 +7,7 @@
 //! resume does not read the other offsets, since that reads the whole topic. It does read them before it drops a slot.
 //!
 //! Postgres does not record who has used a slot, so an owner is missed if its offset is in another store or is
-//! Debezium's. While the offsets cannot be read, `slot.retained.wal.drop.bytes` drops the slot without this check.
+//! Debezium's.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,4 @@
 //! Whether a property that walpost does not know is an error or a warning.
-//!
-//! A property may be meant to hide values if its name begins with `column.`, `table.` or `schema.`, or if it belongs
-//! to a `MaskField` or a `ReplaceField`, even to one that `transforms` does not list.
 
 use crate::common::diagnostic::Step;
 use crate::config::connector::is_debezium;
@@ -138,7 +135,8 @@ impl Unknown {
     }
 }
 
-/// Whether the property `name` may be meant to keep values out of Kafka, so that ignoring it would publish them.
+/// Whether the property `name` may be meant to keep values out of Kafka, so that ignoring it would publish them. The
+/// options of a `MaskField` or a `ReplaceField` count even if `transforms` does not list it.
 pub(in crate::config) fn may_hide_values(file: &Settings, name: &str) -> bool {
     const STARTS: [&str; 3] = ["column.", "table.", "schema."];
     const CLASSES: [&str; 2] = ["MaskField", "ReplaceField"];

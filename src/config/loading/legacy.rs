@@ -16,7 +16,7 @@
 //! | `debezium.op.invalid.behavior` | `table.op.invalid.behavior` |
 //!
 //! In a file with `topic.prefix`, the old lists of tables and schemas still apply if no other list selects the tables.
-//! An ignored list is no error if the file has `unknown.properties=warn`, or repeats the value under the current name.
+//! An ignored list is no error with `unknown.properties=warn`, or if the file repeats the value under the current name.
 
 use crate::config::check::unknown::may_hide_values;
 use crate::config::connector::{is_reconciliation, is_sink};

@@ -4,8 +4,8 @@
 //! A recovery publishes each missing row within the bounds, however old, and treats the others as a repair does. Only
 //! the expired events of about the last second before the stop can then be repeated. After a move, an update or a
 //! rewrite, and with Debezium's offset, only the time column shows which rows were skipped. The bounds do not help
-//! after a restore, without a previous offset, if the offset already owed existing rows, or for a table that is
-//! outside the publication or has entered it late.
+//! after a restore, without a previous offset, if the offset already owed existing rows for another reason than
+//! `offsets set`, or for a table that is outside the publication or has entered it late.
 
 use serde::{Deserialize, Serialize};
 

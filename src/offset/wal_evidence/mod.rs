@@ -11,7 +11,7 @@
 //! An offset that walpost has not reached by reading is not checked. A false alarm is possible if the last
 //! transaction was open while its table entered or left the publication.
 //!
-//! A restore therefore goes unnoticed while the offset names no commit, as it may right after a crash, `offsets set`,
+//! This comparison can miss a restore while the offset names no commit, as it may right after a crash, `offsets set`,
 //! or a new slot or publication.
 
 mod log;

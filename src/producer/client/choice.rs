@@ -6,7 +6,7 @@
 //! After a broker's verdict, the connector resumes from its offset without using a retry.
 //!
 //! Transactions gain most from the batching transport, so they prefer it. Otherwise librdkafka is the default, because
-//! far more brokers have been tested with it. Commands have no second attempt, so for them `auto` means librdkafka.
+//! far more brokers have been tested with it.
 
 use std::fmt;
 use std::time::Duration;

@@ -12,9 +12,6 @@
 //!
 //! A recreated topic does not know the producer's sequence numbers, so it can store a later event before an earlier
 //! one. No event is lost. With exactly-once delivery, the Kafka transaction is aborted instead.
-//!
-//! A broker that is starting may not know a topic yet, or may reject a retry. That causes the warning about the order
-//! only if the brokers have no topic ids, or if the batching transport has seen a later batch succeed.
 
 use std::collections::BTreeSet;
 use std::future::pending;

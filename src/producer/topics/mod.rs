@@ -72,8 +72,7 @@ pub(super) struct Topics {
     listing: Option<(Leaders, Instant)>,
     listing_used_at: Instant,
     creation: Option<TopicCreation>,
-    /// The topics that are known to get records without a key, and so are not created as compacted. They get
-    /// `retention.ms=-1` instead. If the connector publishes truncates, that applies to every topic.
+    /// The topics that are known to get records without a key, and so are not created as compacted.
     pub(super) keyless: BTreeSet<String>,
     admin_properties: KafkaProperties,
     lookup_settings: Settings,

@@ -1,7 +1,4 @@
 //! Publishes the rows that existed before the slot, read with its exported snapshot.
-//!
-//! If a migration alters a table before the snapshot has read it, the table is read later. Some of its changes may
-//! then be published although its rows already include them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
 //! Key, payload and envelope columns for a registered Avro schema. `decimal.handling.mode=double` and
 //! `time.precision.mode=connect` drop digits before the encoder could notice.
 //!
-//! With a registered schema, a `numeric` column is poison for `bytes` without a scale.
+//! With a registered schema, a `numeric` column is poison for `bytes` without a scale. An infinite `date`, `timestamp`
+//! or `interval` is poison too, as are the time `24:00` and, with `decimal.handling.mode=precise`, `money` with more
+//! digits than `money.fraction.digits`.
 
 use crate::avro::Digits;
 use crate::config::{DecimalMode, TimeMode};

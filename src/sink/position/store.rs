@@ -7,9 +7,8 @@
 //! The rows `topic:partition:history` and `topic:partition:blocked` begin with the position that they
 //! describe. They are outdated if that is no longer the stored one.
 //!
-//! Further rows are `started`, `statement` and `reset`, and for each topic `topic:topic id:partitions`, `topic:topic
-//! id:growth` and `topic:topic id:keys`. A restore returns them together with the offsets, and the previous release
-//! ignores the rows that it does not know.
+//! Further rows describe the sink or one of its topics. A restore returns them together with the offsets, and the
+//! previous release ignores the rows that it does not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,8 @@
 //! Several tasks would merge a backlog slowly, so a sink with `tasks.max` above 1 and without `apply.versions` stops if
 //! a topic has grown since the sink first read it, and either a key has unapplied records in two partitions at a start
 //! or after a pause, or the backlog has stayed large and an added partition is still unread. Several tasks merge a
-//! first backlog only while a key in its oldest records is not where Kafka's default partitioner would put it now.
+//! first backlog only without `apply.versions`, and only while a key in its oldest records is not where Kafka's default
+//! partitioner would put it now.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -11,10 +11,8 @@
 //! by its comment. If a table cannot get `REPLICA IDENTITY FULL`, a start in mode `filtered` narrows the
 //! publication to inserts, unless there is another logical slot or the connector needs updates.
 //!
-//! A new publication for change events has every operation that is not skipped. It also has updates where possible,
-//! because an update can change a key, and always truncates, so that a skipped one can be reported. A connector
-//! without a table list adds tables only in mode `filtered`, or to a publication that walpost created for all tables.
-//! A partition inherits no replica identity but a primary key, so those of a root without one are added one by one.
+//! A connector without a table list adds tables only in mode `filtered`, or to a publication that walpost created for
+//! all tables.
 
 pub(super) mod coverage;
 pub(super) mod draft;

@@ -4,8 +4,8 @@
 //! column, the time column, and the transaction id with the number of the statement. Different keys keep roughly the
 //! order of their inserts. The physical position only breaks ties, because Postgres reuses the space of deleted rows.
 //!
-//! The first event is published when the sort has ended. A snapshot override is sorted too, unless it has its own
-//! `ORDER BY`, a `LIMIT` or a join. Separate outbox tables are read one after the other.
+//! The first event is published when the sort has ended. A snapshot override is sorted too, if it is a plain query of
+//! one table, without clauses such as `ORDER BY`, `LIMIT` or `DISTINCT`.
 
 use serde::Deserialize;
 

@@ -3,7 +3,8 @@
 //! A key's events may be spread over the partitions and children of an outbox, so one statement reads all of those
 //! that have the same columns. Separate outbox tables are read one after the other.
 //!
-//! A snapshot never stops for its order, so a failed sort falls back to the plain statements.
+//! If a sorted statement fails before its first row, and the sort may be the cause, the snapshot falls back to the
+//! plain statements.
 
 use std::collections::{HashMap, VecDeque};
 

@@ -4,9 +4,8 @@
 //! Otherwise a last record with a placeholder is stale. A record's null equals NULL, whatever the column's default.
 //! Records without a key are ignored, so a truncate leaves orphaned keys even if its event is published.
 //!
-//! Only the table's present columns are compared, and a column that a record lacks counts as null. A column that is
-//! stale in nearly all keys has probably changed its encoding. If a transform sends all partitions of a table to one
-//! topic, the rows of a dropped or detached partition are orphaned.
+//! Only the table's present columns are compared, and a column that a record lacks counts as null. If a transform sends
+//! all partitions of a table to one topic, the rows of a dropped or detached partition are orphaned.
 
 use smallvec::SmallVec;
 

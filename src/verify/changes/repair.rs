@@ -8,8 +8,6 @@
 //! warns of missing changes, or while its topic is outdated for a cause that leaves rows unpublished. It gets none if
 //! the file excludes the existing rows, if a row is poison, or if the snapshot could replace a null or another
 //! connector's record.
-//!
-//! `--max-deletes 0` lets a repair replace records that could be another connector's, and allows no deletes.
 
 use std::time::Duration;
 

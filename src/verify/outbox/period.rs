@@ -3,8 +3,6 @@
 //! Without a time column, commit timestamps or the stored horizons select the period, and all rows are compared if
 //! neither reaches back far enough. Rows whose time is NULL are always compared. A `timestamp` column has no time
 //! zone, so the period then begins 14 hours earlier.
-//!
-//! The command waits up to a minute for a running connector to deliver the rows.
 
 use std::sync::Arc;
 use std::time::Duration;

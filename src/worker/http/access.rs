@@ -5,8 +5,8 @@
 //! requests may do neither. With `rest.write=localhost`, every listener counts as a loopback listener.
 //!
 //! The listener decides, never the client's address, because a proxy on the same host makes every client look local. A
-//! container cannot see that its port is published only on loopback, so `rest.write=localhost` states that. Only
-//! requests that already have write access are forwarded to another worker.
+//! container cannot see that its port is published only on loopback, so `rest.write=localhost` states that. A change is
+//! forwarded to another worker only after it has passed this check.
 
 use std::net::IpAddr;
 

@@ -128,7 +128,8 @@ struct Requested {
 struct Repairer<'a> {
     api: &'a ConnectorApi,
     max_deletes: u64,
-    /// With `--max-deletes`, the operator vouches that records without a mark are this connector's.
+    /// With `--max-deletes`, the operator vouches that records without a mark are this connector's. A value of 0 thus
+    /// lets a repair replace those records, and allows no deletes.
     owns_topics: bool,
     done: Repaired,
 }

@@ -3,8 +3,7 @@
 //! A file is read again by the path on the command line, so a replaced symbolic link counts as an edit. No
 //! placeholder's value takes part, and no result has a value.
 //!
-//! A file that was read from a pipe is not watched. The properties of a Debezium Server file are reported under the
-//! names into which they are translated.
+//! The properties of a Debezium Server file are reported under the names into which they are translated.
 //!
 //! An edit goes unnoticed if it changes only a secret, or replaces a file that is mounted into a container by itself,
 //! because the container keeps seeing the old file. An edit changes no level, readiness, metric or exit code.

@@ -4,8 +4,9 @@
 //! Otherwise a snapshot follows in every `snapshot.mode`, which is why the wait is stored. Migrations build a
 //! table in steps, so the wait lasts until the table also has its columns, key, privileges and publication.
 //!
-//! The wait ends with the first matching table. A connector also waits at a restart if all its tables were dropped.
-//! With change events, each table that is created after the connector was registered gets an incremental snapshot.
+//! The wait does not last until every entry of the lists has a table. A connector also waits at a restart if all its
+//! tables were dropped. With change events, each table that is created after the connector was registered gets an
+//! incremental snapshot.
 
 pub(in crate::publish) mod deleted_rows;
 mod dropped;

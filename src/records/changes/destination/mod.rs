@@ -4,8 +4,6 @@
 //! Each hash is the FNV-1a of a list of texts, joined by zero bytes. Offsets store the hashes, so those texts must not
 //! change. A setting is left out if it cannot reach the table's key, so that its change outdates only the topics that it
 //! affects. The key's columns and their types are no part of it, because the known tables compare those themselves.
-//!
-//! No default is hashed, so a new release changes no hash.
 
 mod key;
 #[cfg(test)]

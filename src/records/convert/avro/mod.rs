@@ -2,9 +2,8 @@
 //! asks the registry, so that no I/O happens here. So does one that the cached latest schema cannot
 //! hold completely, in case there is a newer version.
 //!
-//! With a registered schema, null members and empty arrays need no field, and neither does a change event's metadata.
-//! A `string` schema gets the column's text of a payload that is no object or array. An infinite `date`, `timestamp`
-//! or `interval` is poison, as are the time `24:00` and `money` with more digits than `money.fraction.digits`.
+//! With a registered schema, null members and empty arrays need no field, and neither does a change event's metadata. A
+//! `string` schema gets the column's text of a payload that is no object or array.
 
 mod cache;
 mod datum;

@@ -40,7 +40,7 @@ const NAMES: usize = 1 << 16;
 pub(super) struct Migrations {
     publication: String,
     /// The bits of the publication's operations, the transaction that last changed its options, and the bits of the
-    /// operations that the connector did not skip. Inserts are 1, updates 2, deletes 4 and truncates 8.
+    /// operations that the connector did not skip.
     #[serde(skip_serializing_if = "Option::is_none")]
     options: Option<(u8, u32, u8)>,
     /// The type OID and the type modifier of each distinct column type. The packed columns refer to them by

@@ -8,8 +8,6 @@
 //! - A table returns to a topic that is not among its last eight. The topic counts as new, so a snapshot clears the
 //!   warning although deleted rows may remain.
 //! - Another schema registry has other ids, which changes the bytes of Avro keys. A URL does not show that.
-//! - The offset of a topic with unused partitions is lost. Kafka does not record the earlier partition count, so keys
-//!   are then hashed over all partitions.
 
 use std::collections::HashMap;
 

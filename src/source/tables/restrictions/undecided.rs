@@ -6,7 +6,8 @@
 //!
 //! A copy and a restored dump leave no trace in the catalog, so a harmless new column is undecided too. Most are
 //! harmless, so the column is left out and the stream continues: a snapshot can add a missing column, whereas a
-//! published value cannot be taken back.
+//! published value cannot be taken back. The connector stops instead if a key, the router or a transform needs the
+//! column.
 //!
 //! An undecided column is stored like a hidden one, so that it stays undecided under any later name. Only the file ends
 //! that, and the start that finds the column accepted marks the topic as outdated. Removing a rule decides nothing,

@@ -6,8 +6,9 @@
 //!
 //! Without an earlier run, a cause stays for any table with deletes that no cutoff of `cleanup.sql` explains.
 //!
-//! An idle session reports its deletes only after 10 s, so a comparison that clears a cause takes at least 11 s.
-//! Postgres 13 and 14 can report them later still, and those deletes are overlooked.
+//! An idle session reports its deletes only after 10 s, so a cause is cleared only by a run that begins at least 11 s
+//! after the cause has ended. The loss of a topic's records needs no such wait. Postgres 13 and 14 can report deletes
+//! later still, and those deletes are overlooked.
 
 use super::row_class::RunStart;
 use super::snapshot::{Part, Snapshot};

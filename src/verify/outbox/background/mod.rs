@@ -29,8 +29,6 @@
 //!
 //! The offset stores up to 64 missing events, and a process remembers 450,000. Further ones become
 //! `not_found_again` unless they are repaired within the topic's retention.
-//!
-//! The scans take at most 1% of the time, so a large table is verified less often.
 
 mod absence;
 mod anchor;

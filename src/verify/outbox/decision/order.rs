@@ -23,7 +23,7 @@
 //!
 //! A compacted topic can therefore keep an older event if a key's versions start again while two of its transactions
 //! overlap, or if rows are updated in a table without a time column. The same holds if the topic does not exist yet,
-//! and the broker's default that would compact it may not be read.
+//! and the broker's default that would compact it cannot be read.
 
 use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};

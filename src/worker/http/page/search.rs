@@ -2,9 +2,6 @@
 //!
 //! A key is user data, so it arrives in the body of a POST, which needs write access, and is never
 //! echoed.
-//!
-//! The search covers the source and the sinks of this worker. A process runs one search at a time, on separate
-//! connections, and cancels it after 30 s.
 
 use askama::Template;
 use axum::extract::State;

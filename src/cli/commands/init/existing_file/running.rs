@@ -1,7 +1,8 @@
 //! Keeps a table from a running process that would publish it without the rules of the edited file.
 //!
-//! A standby is not seen, nor a process that is paused, has failed or is reconnecting. If the connector's role owns
-//! the publication and the table, a running process also adds a matching table by itself, without this check.
+//! Only a process that holds the slot or the setup lock is seen. A standby holds neither, nor does a process that has
+//! failed, is reconnecting, or is paused without its slot. If the connector's role owns the publication and the table,
+//! a running process also adds a matching table by itself, without this check.
 
 use std::collections::BTreeSet;
 

@@ -2,17 +2,18 @@
 //!
 //! Without a slot, an event lasts only as long as its row. So a stop protects nothing while rows are being deleted.
 //!
-//! An automatic recovery therefore continues with a possible loss if the table is empty, if verification has seen rows
-//! vanish, if the connector publishes logical messages, or if Postgres has counted deletes that no cleanup explains. If
-//! it must stop for another reason, it keeps its new slot in these cases.
+//! Unless another step could still deliver the events, an automatic recovery therefore continues with a possible loss
+//! if the table is empty, if verification has seen rows vanish, if the connector publishes logical messages, or if
+//! Postgres has counted deletes that no cleanup explains. If it must stop for another reason, it keeps its new slot in
+//! these cases.
 //!
 //! Unexplained deletes leave a possible loss even if the witness exists, because they may have removed any row. If the
 //! statistics were lost, the deletes that the offset has recorded count too. So do the deletes of sent rows in a marked
 //! outbox, unless `mark.sent.statement` itself deletes them.
 //!
-//! A session reports its deletes only after 10 s, and never during a transaction. A recovery therefore waits up to 11
-//! s, and up to 11 s more for the open transactions of roles that may delete from the outbox. It leaves a possible loss
-//! if one stays open. `check` and a dry run can overlook those last deletes.
+//! A session reports its deletes only after 10 s, and never during a transaction. A recovery therefore waits for the
+//! statistics for up to 11 s, and as long again for the open transactions of roles that may delete from the outbox. It
+//! leaves a possible loss if one stays open. `check` and a dry run can overlook those last deletes.
 
 use tokio::time::{Instant, sleep_until};
 

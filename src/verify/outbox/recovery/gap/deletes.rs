@@ -11,8 +11,9 @@
 //! ten seconds, for which a recovery that relies on a cutoff waits, and on Postgres 13 and 14 until an idle
 //! session's next transaction. That lag or a reset can hide the deletes of a table without a delivered event.
 //!
-//! They also hide the delete of an undelivered row while the witness's row stays. A crash, a failover and
-//! `pg_stat_reset()` each reset the statistics, and the recovery then reports success although that event is lost.
+//! The lag or a reset can also hide the delete of an undelivered row while the witness's row stays. A crash, a failover
+//! and `pg_stat_reset()` each reset the statistics. Unless the offset has recorded earlier unexplained deletes, the
+//! recovery then reports success although that event is lost.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //! all, for which exactly-once delivery needs `--force` if Kafka has some of them.
 //!
 //! The stream must skip the commits of a table that entered the publication late, and a slot that Postgres cannot
-//! decode. If such an event has no row, the recovery is refused, and `--force` loses the event.
+//! decode. If such an event has neither a row nor a record, the recovery is refused, and `--force` loses the event.
 
 use std::collections::{HashMap, HashSet};
 
