@@ -4,6 +4,9 @@ use std::path::Path;
 
 use fancy_regex::Regex;
 
+use super::command::{Finished, run};
+use super::connector::{Connector, Worker, write_files};
+
 /// The text of a file, by absolute path or relative to the repository.
 pub(crate) fn read(path: impl AsRef<Path>) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
@@ -28,4 +31,30 @@ pub(crate) fn code_blocks<const N: usize>(page: &str, heading: &str) -> [String;
         .map(|block| block.split_once('\n').unwrap().1.to_owned())
         .collect();
     contents.try_into().unwrap()
+}
+
+/// The first inline or indented sample on `page` that begins with `start`. A line that ends with a comma continues.
+#[track_caller]
+pub(crate) fn snippet(page: &str, start: &str) -> String {
+    let escaped = fancy_regex::escape(start);
+    let pattern = Regex::new(&format!(r"(?:`|    )({escaped}(?:[^`\n]*,\n)*[^`\n]*)")).unwrap();
+    let text = read(page);
+    let Some(groups) = pattern.captures(text.as_str()).unwrap() else {
+        panic!("{page} has no sample that begins with {start:?}");
+    };
+    groups.get(1).unwrap().as_str().to_owned()
+}
+
+/// Runs a `walpost` command without quotes, with the test's files in place of its JSON file.
+pub(crate) fn run_sample(command: &str, worker: &Worker, connector: &Connector) -> Finished {
+    let files = write_files(worker, &[connector]);
+    let mut arguments = Vec::new();
+    for word in command.strip_prefix("walpost ").unwrap().split_whitespace() {
+        if word.ends_with(".json") {
+            arguments.extend(files.iter().map(String::as_str));
+        } else {
+            arguments.push(word);
+        }
+    }
+    run(&arguments)
 }

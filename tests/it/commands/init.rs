@@ -6,9 +6,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
+use super::init_cleanup::assert_both_schedules_clean;
 use crate::support::cleanup::{self, Service};
 use crate::support::command::{Finished, no_secret, run, run_with};
 use crate::support::kafka::Options;
+use crate::support::manual::snippet;
 use crate::support::plain::plain;
 use crate::support::terminal::Terminal;
 use crate::support::tls::Authority;
@@ -419,6 +421,40 @@ fn at_a_terminal_each_question_has_an_answer_to_start_from() {
     )
     .unwrap();
     delivers(&mut scene, INSERT);
+}
+
+/// The arguments of the README's `walpost COMMAND …`, without the line's comment.
+fn readme_arguments(command: &str, placeholder: &str, value: &str) -> Vec<String> {
+    let line = snippet("README.md", &format!("walpost {command} "));
+    line.split_whitespace()
+        .skip(2)
+        .take_while(|word| *word != "#")
+        .map(|word| word.replace(placeholder, value))
+        .collect()
+}
+
+#[test]
+fn the_readmes_commands_deliver_an_event_and_install_the_cleanup() {
+    let mut scene = fresh();
+    let database = format!("127.0.0.1:{}/{}", scene.postgres.port(), scene.name);
+    let options = readme_arguments("init", "localhost/shop", &database);
+    let mut arguments = vec!["init"];
+    arguments.extend(options.iter().map(String::as_str));
+    let path = file(&scene);
+    let mut terminal = Terminal::start_with(path.parent().unwrap(), &arguments, 0, &[PASSWORD]);
+    terminal.answer("bootstrap servers", &scene.kafka.bootstrap());
+    terminal.answer(&format!("File to write [{}.json]", scene.name), "");
+    terminal.answer("[Y/n]", "");
+    assert!(terminal.wait().success(), "{}", terminal.screen());
+
+    let topic = scene.offset_topic();
+    let variables = [LISTENERS, ("CONNECT_OFFSET_STORAGE_TOPIC", &topic)];
+    let files = readme_arguments("run", "shop.json", path.to_str().unwrap());
+    let mut walpost = Walpost::start_files(files, &variables);
+    walpost.wait_streaming();
+    scene.sql(&INSERT.replace("{type}", &scene.name));
+    assert_eq!(expect_event(&scene, walpost).as_deref(), Some("T"));
+    assert_both_schedules_clean(&mut scene, "outbox", &terminal.final_screen());
 }
 
 /// Each printed command is run as it stands.

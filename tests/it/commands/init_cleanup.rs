@@ -66,7 +66,7 @@ fn assert_cleans(scene: &mut Scene, table: &str, words: &[&str]) {
     assert_eq!(scene.number(&left), Some(6), "{words:?}");
 }
 
-fn assert_both_schedules_clean(scene: &mut Scene, table: &str, text: &str) {
+pub(super) fn assert_both_schedules_clean(scene: &mut Scene, table: &str, text: &str) {
     let line = after(text, "0 * * * * ");
     assert!(!line.replace("\\%", "").contains('%'), "{line}");
     assert_cleans(scene, table, &["sh", "-c", &line.replace("\\%", "%")]);

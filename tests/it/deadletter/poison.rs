@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::manual::samples::sample;
 use crate::support::advice::wait_for_disconnect;
 use crate::support::command::{PAYLOAD_MARKER, run_files};
 use crate::support::kafka::Options;
@@ -210,7 +211,7 @@ fn a_placed_column_that_is_missing_is_poison_or_left_out() {
     // Seen at the first look at the table, or at the row.
     let code = walpost.wait_exit(wait::SOON).code();
     assert!(matches!(code, Some(2 | 4)), "{}", walpost.log());
-    let lenient = connector.router("table.field.additional.missing", "ignore");
+    let lenient = connector.set_lines(&sample("docs/table-changes.md", "properties"));
     let mut walpost = Walpost::start(&scene.worker(), &[&lenient]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");

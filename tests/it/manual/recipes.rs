@@ -1,8 +1,10 @@
-//! The recipes for CloudEvents headers and for the copy of a table, with the samples of their pages.
+//! The recipes that shape records and that copy a table, with the samples of their pages.
+
+use serde_json::{Value, json};
 
 use crate::changes;
 use crate::sink::sink;
-use crate::support::manual::code_blocks;
+use crate::support::manual::{code_blocks, snippet};
 use crate::support::scene::file;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
 
@@ -14,11 +16,7 @@ fn an_outbox_event_gets_cloudevents_headers() {
     scene.sql(&file("outbox.sql"));
     scene.sql(&add_column);
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
-    let mut connector = scene.connector();
-    for line in properties.lines() {
-        let (name, value) = line.split_once('=').unwrap();
-        connector = connector.set(name, value);
-    }
+    let connector = scene.connector().set_lines(&properties);
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     scene.sql(&format!(
@@ -41,6 +39,49 @@ fn an_outbox_event_gets_cloudevents_headers() {
     ] {
         assert_eq!(record.header(name), Some(value), "{name}");
     }
+    walpost.stop();
+}
+
+#[test]
+fn computed_columns_give_an_event_its_key_and_its_envelope() {
+    let [properties] = code_blocks::<1>("docs/outbox-reference.md", "Computed columns");
+    let mut scene = Scene::new("envelope");
+    scene.sql("alter table outbox add headers jsonb");
+    let connector = scene.connector().set_lines(&properties);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    scene.sql(
+        r#"insert into outbox (aggregatetype, aggregateid, headers, payload)
+           values ('order', 'unused', '{"PARTITION_ID": "4711"}', '{"n": 1}')"#,
+    );
+
+    let mut tail = scene.tail("order");
+    let record = &tail.exactly(1)[0];
+    assert_eq!(record.key_text(), "4711");
+    let id = record.header("id").unwrap();
+    let envelope = json!({ "eventId": id, "eventVersion": 2, "data": { "n": 1 } });
+    assert_eq!(record.json(), envelope);
+    walpost.stop();
+}
+
+#[test]
+fn a_change_event_is_unwrapped_to_its_row() {
+    const PAGE: &str = "docs/change-events.md";
+    let [properties] = code_blocks::<1>(PAGE, "Transforms");
+    let mut scene = changes::scene("unwrapped");
+    let connector = changes::connector(&scene).set_lines(&properties);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    scene.sql("insert into orders values (1, 'new'); delete from orders");
+
+    let mut tail = changes::tail(&scene, "orders");
+    let records = tail.exactly(2);
+    let inserted = records[0].json();
+    assert!(inserted["__changed"].is_i64(), "{inserted}");
+    let mut shown: Value = serde_json::from_str(&snippet(PAGE, r#"{"id":1,"note""#)).unwrap();
+    shown["__changed"] = inserted["__changed"].clone();
+    assert_eq!(inserted, shown);
+    assert_eq!(records[1].json()["__deleted"], "true");
     walpost.stop();
 }
 

@@ -9,6 +9,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::support::manual::code_blocks;
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::pause::Pauses;
 use crate::support::postgres::Shutdown;
@@ -973,4 +974,19 @@ fn a_migration_does_not_wait_while_a_sweep_reads_kafka() {
     producer.abort_transaction(wait::SOON).unwrap();
     walpost.wait_log("the table was rewritten or truncated meanwhile");
     wait_unsent(&mut outbox, &[]);
+}
+
+#[test]
+fn the_manuals_properties_mark_the_delivered_rows() {
+    const SENT: &str = "select count(sent_at) from outbox";
+    let [properties] = code_blocks::<1>("docs/outbox-reference.md", "Mark rows as sent");
+    let mut outbox = marked();
+    outbox.connector = outbox.connector.set_lines(&properties);
+    let mut walpost = outbox.start();
+    outbox.insert(1..=4);
+    wait::until("the rows are marked", wait::SOON, || {
+        outbox.scene.number(SENT) == Some(4)
+    });
+    assert_eq!(outbox.scene.records("order").len(), 4);
+    walpost.stop();
 }

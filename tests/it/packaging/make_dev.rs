@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::manual::read;
 use crate::manual::samples::{DEV_GUIDE, expect_first_event, first_event_insert};
 use crate::support::cleanup::{self, Service, Signal};
+use crate::support::manual::snippet;
 use crate::support::plain::plain;
 use crate::support::{command, http, logs, ports, services, wait, weight};
 
@@ -138,9 +139,8 @@ fn the_guide_works_until_ctrl_c_removes_everything() {
         .batch_execute(&format!("{alter} set (publish = '')"))
         .unwrap();
     dev.wait_output("If you have dropped the outbox");
-    client
-        .batch_execute(&format!("{alter} set (publish = 'insert')"))
-        .unwrap();
+    let only_inserts = snippet("docs/table-changes.md", "ALTER PUBLICATION dbz_publication");
+    client.batch_execute(&only_inserts).unwrap();
 
     let poison = "insert into outbox (aggregatetype, aggregateid, type, payload)
                   values ('order', '1', 'T', to_jsonb(repeat('x', 2000000)))";

@@ -15,6 +15,7 @@ use crate::cluster::takeover::times;
 use crate::reconcile::{expect, reconcile, reconciliation};
 use crate::sql::file;
 use crate::sql::resend::PLACEMENT;
+use crate::support::manual::{run_sample, snippet};
 use crate::support::pause::Pauses;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, postgres as server, random, wait, weight,
@@ -378,7 +379,8 @@ fn a_lost_read_model_is_rebuilt_from_its_source() {
         0,
         &["0 keys, 0 differences, 0 in flight"],
     );
-    let rebuilt = reconcile(&library.scene, &["--all", "--repair", "read"], &file).expect(0);
+    let rebuild = snippet("docs/sink-offsets.md", "walpost reconcile --all");
+    let rebuilt = run_sample(&rebuild, &library.scene.worker(), &file).expect(0);
     assert!(
         rebuilt
             .stdout

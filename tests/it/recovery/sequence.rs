@@ -2,6 +2,7 @@
 
 use super::known_limits::initialized;
 use crate::commands::init::init;
+use crate::manual::samples::sample;
 use crate::support::outbox::{Outbox, insert};
 use crate::support::{Kafka, Postgres, Scene, scene, wait};
 
@@ -77,7 +78,9 @@ fn init_and_check_warn_until_a_remedy_is_applied() {
     (outbox.scene).sql("insert into outbox (aggregatetype, aggregateid, type) values (1, 1, 1)");
     assert!(warning(&outbox).contains("has NULL in its sequence column"));
     outbox.connector = outbox.connector.without("outbox.sequence.column");
-    (outbox.scene).sql("alter system set track_commit_timestamp = on");
+    for statement in sample("docs/postgres.md", "sql").trim().lines() {
+        outbox.scene.sql(statement);
+    }
     (outbox.scene.postgres).restart(crate::support::postgres::Shutdown::Fast);
     assert_eq!(warning(&outbox), "", "commit timestamps order the rows");
 }

@@ -31,6 +31,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use crate::sql::file;
 use crate::sql::resend::PLACEMENT;
 use crate::support::command::run_files;
+use crate::support::manual::code_blocks;
 use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
@@ -432,11 +433,8 @@ fn a_restart_goes_on_where_it_was() {
 #[test]
 fn the_examples_keep_their_read_models() {
     let mut scene = scene("examples");
-    scene.sql(
-        "create table read_model_loan (loan_id text primary key, status text, version bigint,
-                                       last_event_id text, updated_at timestamptz);
-         create table loan_days (loan_id text primary key, days int);",
-    );
+    let [tables] = code_blocks::<1>("docs/sink.md", "More examples");
+    scene.sql(&tables);
     let writer = Writer::new(&scene, 1);
     for (version, status) in [
         (1, "ON_LOAN"),

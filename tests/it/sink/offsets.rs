@@ -7,8 +7,10 @@ use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::advice::{Step, paste};
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
+use crate::support::manual::{run_sample, snippet};
 use crate::support::{Walpost, wait};
 
+const PAGE: &str = "docs/sink-offsets.md";
 const SKIPPED: &str = "known events are skipped";
 
 #[test]
@@ -27,7 +29,7 @@ fn a_read_model_is_built_again_from_the_log() {
     writer.events(101, 103);
     let words = ["offsets", "show", "--format", "json"];
     let report = run_files(&words, &worker, &[&connector]).expect(0).json();
-    let shown = run_files(&["offsets", "show"], &worker, &[&connector]).expect(0);
+    let shown = run_sample(&snippet(PAGE, "walpost offsets show"), &worker, &connector).expect(0);
     let partitions = report["partitions"].as_array().unwrap();
     assert_eq!(partitions.len() + 1, shown.stdout.lines().count());
     for at in partitions {
@@ -80,8 +82,8 @@ fn a_read_model_is_built_again_from_the_log() {
 fn a_reset_warns_first_if_the_topic_cannot_rebuild_the_read_model() {
     let mut scene = scene("incomplete");
     let (topic, connector, worker) = (scene.topic("loan"), sink(&scene, EFFECT), scene.worker());
-    let preview =
-        || run_files(&["offsets", "reset", "--dry-run"], &worker, &[&connector]).expect(0);
+    let dry_run = snippet(PAGE, "walpost offsets reset --dry-run");
+    let preview = || run_sample(&dry_run, &worker, &connector).expect(0);
     Writer::new(&scene, 1).events(1, 10);
     assert!(!preview().stdout.contains("warning"));
     scene.kafka.delete_records(&topic, 0, 1);
@@ -99,13 +101,13 @@ fn a_reset_warns_first_if_the_topic_cannot_rebuild_the_read_model() {
     let latest = connector
         .clone()
         .set("consumer.override.auto.offset.reset", "latest");
-    run_files(&["offsets", "reset"], &worker, &[&latest])
-        .expect(0)
-        .says(&[
-            "was recreated",
-            "is compacted",
-            "skips every existing record",
-        ]);
+    let reset = snippet(PAGE, "walpost offsets reset view.json");
+    run_sample(&reset, &worker, &latest).expect(0).says(&[
+        "was recreated",
+        "is compacted",
+        "skips every existing record",
+    ]);
+    assert_eq!(scene.number(crate::sink::INBOX_EVENTS), Some(0));
 }
 
 #[test]

@@ -15,7 +15,10 @@ use crate::support::advice::paste;
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
 use crate::support::kafka::Options;
+use crate::support::manual::{run_sample, snippet};
 use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost, wait};
+
+const PAGE: &str = "docs/sink-offsets.md";
 
 fn start(scene: &Scene, connector: &Connector) -> Walpost {
     Walpost::start(&scene.worker(), &[connector])
@@ -197,7 +200,10 @@ fn records_without_ids_need_one_match_or_an_operator() {
     set_offsets(&scene, &scene.connector(), &format!("{topic}=0"))
         .expect(2)
         .says(&["one LSN"]);
-    set_offsets(&scene, &connector, &format!("{topic}:0=32")).expect(0);
+    let set = snippet(PAGE, "walpost offsets set")
+        .replace("=42", "=32")
+        .replace("outbox.event.order", &topic);
+    run_sample(&set, &scene.worker(), &connector).expect(0);
     run_until(&mut scene, &connector, 22);
     expect_distinct_statuses(&mut scene, 22);
     let (_, mark) = group(&scene).committed(&topic).unwrap();
@@ -301,7 +307,8 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
         .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"))
         .set("errors.deadletterqueue.order", "none");
     let new = old.clone().named(&format!("{}-new", scene.name));
-    let adopt = |from: &str| run_files(&["offsets", "adopt", "--from", from], &worker, &[&new]);
+    let command = snippet(PAGE, "walpost offsets adopt");
+    let adopt = |from: &str| run_sample(&command.replace("OLD_NAME", from), &worker, &new);
     writer.events(0, 10);
     let mut walpost = start(&scene, &old).allowing_codes(&["event_dead_lettered"]);
     expect_effects(&mut scene, 10);

@@ -3,6 +3,7 @@
 use crate::sink::{EFFECT, VIEW, Writer, expect_effects, scene, sink, through};
 use crate::support::command::run_files;
 use crate::support::group::Group;
+use crate::support::manual::{run_sample, snippet};
 use crate::support::postgres::PASSWORD;
 use crate::support::relay::Weather;
 use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, wait};
@@ -224,9 +225,10 @@ fn a_replay_that_a_restore_has_lost_is_pending_again() {
     walpost.stop();
     scene.sql("alter table effect drop constraint closed");
     let (dump, worker) = (scene.postgres.dump(&scene.name), scene.worker());
+    let list = snippet("docs/sink-offsets.md", "walpost dlq list");
     for _ in 0..2 {
         scene.postgres.restore_dump(&scene.name, &dump);
-        run_files(&["dlq", "list"], &worker, &[&connector]).says(&["id=E2"]);
+        run_sample(&list, &worker, &connector).says(&["id=E2"]);
         run_files(&["dlq", "replay", "--all"], &worker, &[&connector]).expect(0);
         expect_effects(&mut scene, 3);
         assert_eq!(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::trust::{check, text};
 use super::{refused, secured_postgres, streams};
 use crate::commands::init;
+use crate::manual::samples::sample;
 use crate::sink::{self, EFFECT};
 use crate::support::advice::{Step, exit_message};
 use crate::support::command::run_with;
@@ -92,7 +93,11 @@ fn a_named_ca_verifies_the_server() {
             assert_eq!(offers_verify_ca, error == Some("verify-ca"), "{finished:?}");
         }
     }
-    let by_address = scene.connector().set("database.sslrootcert", text(&ca));
+    let setting = sample("docs/postgres.md", "json")
+        .replace('"', "")
+        .replace(": ", "=")
+        .replace("/etc/walpost/postgres-ca.pem", text(&ca));
+    let by_address = scene.connector().set_lines(&setting);
     delivers_after_step(&mut scene, &by_address, "database.sslmode=verify-ca");
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod trust;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::manual::samples::sample;
 use crate::producer::batching;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::tls::{Authority, Identity};
@@ -47,7 +48,11 @@ fn refused(scene: &Scene, connector: &Connector, said: &[&str]) {
 fn postgres_verify_full_checks_authority_and_name() {
     let authority = Authority::new();
     let server = authority.sign("localhost", "localhost");
-    let postgres = secured_postgres(&authority, &server, "hostssl all all all scram-sha-256");
+    let rule = sample("docs/postgres.md", "text")
+        .replace("shop", "all")
+        .replace("walpost", crate::support::postgres::USER)
+        .replace("10.0.0.0/8", "samehost");
+    let postgres = secured_postgres(&authority, &server, rule.trim());
     let mut scene = Scene::on("tls", postgres, Kafka::shared());
     let connector = scene
         .connector()

@@ -45,6 +45,16 @@ impl Connector {
         self
     }
 
+    /// Sets the property of each `name=value` line.
+    #[must_use]
+    pub(crate) fn set_lines(mut self, lines: &str) -> Self {
+        for line in lines.trim().lines() {
+            let (property, value) = line.trim().split_once('=').unwrap();
+            self = self.set(property, value);
+        }
+        self
+    }
+
     /// Sets an option of the router.
     #[must_use]
     pub(crate) fn router(self, option: &str, value: &str) -> Self {

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::changes::{json, scene, summary, topic};
 use crate::support::command::{Finished, run};
-use crate::support::{Connector, Scene, Walpost, wait};
+use crate::support::manual::{run_sample, snippet};
+use crate::support::{Connector, Scene, Walpost, cleanup, wait};
 
 pub(super) fn snapshot(
     scene: &Scene,
@@ -45,7 +46,8 @@ fn missed_deletes_are_published_in_batches_and_only_within_the_limit() {
         let connector = connector(&scene).set("provide.transaction.metadata", "true");
         let transactions = format!("{}.transaction", scene.name);
         scene.kafka.create_topic(&transactions, 1, &[]);
-        let mut walpost = Walpost::start(&scene.worker_for(exactly_once), &[&connector]);
+        let worker = scene.worker_for(exactly_once);
+        let mut walpost = Walpost::start(&worker, &[&connector]);
         walpost.wait_streaming();
         walpost.allow("may have left out some of its changes");
         let name = scene.name.clone();
@@ -55,21 +57,20 @@ fn missed_deletes_are_published_in_batches_and_only_within_the_limit() {
              alter publication {name} set (publish = 'insert, update, delete')"
         ));
         let keys = String::from_iter((1..=1100).map(|id| format!("{id}\r\n")));
-        let keys = format!("\u{feff}ID\r\n{keys}");
-        snapshot(&scene, &mut walpost, "public.orders", &keys, &[])
+        let file = cleanup::folder("keys").join("keys.csv");
+        std::fs::write(&file, format!("\u{feff}ID\r\n{keys}")).unwrap();
+        let start = "walpost snapshot shop.changes.json --table public.orders";
+        let command = snippet("docs/incremental-snapshots.md", start)
+            .replace("keys.csv", file.to_str().unwrap());
+        let command = format!("{command} --url 127.0.0.1:{}", walpost.port());
+        run_sample(&command, &worker, &connector)
             .expect(3)
             .says(&["nothing was published: 110 of the 1100 keys have no row"]);
         assert_eq!(tail(&scene, "orders").complete().len(), 1100);
 
-        snapshot(
-            &scene,
-            &mut walpost,
-            "public.orders",
-            &keys,
-            &["--max-deletes", "110"],
-        )
-        .expect(0)
-        .says(&["public.orders  completed  990 rows, 110 deletes"]);
+        run_sample(&format!("{command} --max-deletes 110"), &worker, &connector)
+            .expect(0)
+            .says(&["public.orders  completed  990 rows, 110 deletes"]);
         let records = assert_fold_is_table(&mut scene, "orders");
         assert_eq!(records.len(), 1100 + 990 + 2 * 110);
 

@@ -4,8 +4,10 @@ use serde_json::{Value, json};
 
 use super::super::switch::store_offset;
 use super::super::{connector, json, scene, summary, tail, topic};
-use super::{post, start, wait_cause, wait_completed, without_rows};
+use super::{post, start, wait_cause, wait_completed, wait_for, without_rows};
 use crate::support::command::run;
+use crate::support::manual::snippet;
+use crate::support::postgres::USER;
 use crate::support::{Scene, Walpost, http, wait};
 
 const ROWS: &str = "insert into orders values (1, 'a'), (2, 'b'), (3, 'c')";
@@ -100,6 +102,36 @@ fn signals_start_and_stop_snapshots_and_bad_ones_stop_nothing() {
             .topics()
             .contains_key(&format!("{}.other.signals", scene.name))
     );
+    walpost.stop();
+}
+
+#[test]
+fn the_manuals_signals_start_and_stop_a_snapshot_of_some_rows() {
+    const PAGE: &str = "docs/incremental-snapshots.md";
+    let mut scene = scene("manual_signals");
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "insert into orders values (1000), (1001), (1002);
+         create publication {name} for table orders with (publish = 'insert, update, delete')"
+    ));
+    scene.sql(&snippet(PAGE, "CREATE TABLE"));
+    scene.sql(&snippet(PAGE, "ALTER PUBLICATION").replace("shop_changes", &name));
+    scene.sql(&snippet(PAGE, "GRANT").replace("walpost", USER));
+    let connector = without_rows(&scene)
+        .set("publication.autocreate.mode", "disabled")
+        .set_lines(&snippet(PAGE, "signal.data.collection="));
+    let mut walpost = start(&scene, &connector);
+    let execute = snippet(PAGE, "INSERT INTO public.signals VALUES ('1'");
+    let stop = snippet(PAGE, "INSERT INTO public.signals VALUES ('2'");
+
+    // One transaction has both, so that the snapshot cannot complete in between.
+    scene.sql(&format!("{execute} {stop}"));
+    wait_for(&scene, &mut walpost, "orders", |snapshot| {
+        snapshot["state"] == "stopped"
+    });
+    scene.sql(&execute.replace("'1'", "'3'"));
+    wait_completed(&scene, &mut walpost, "orders");
+    assert_eq!(summary(tail(&scene, "orders").complete()), "r1001 r1002");
     walpost.stop();
 }
 

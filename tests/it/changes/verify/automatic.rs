@@ -5,6 +5,7 @@ use super::Site;
 use super::marks::{marks, wait_snapshots};
 use crate::changes::incremental::assert_fold_is_table;
 use crate::changes::{summary, tail};
+use crate::support::manual::snippet;
 use crate::support::{Connector, wait};
 
 pub(super) fn by_default(connector: Connector) -> Connector {
@@ -129,7 +130,10 @@ fn a_rewrite_gets_a_snapshot_or_a_comparison_and_only_removed_rows_need_an_opera
     // The base64 of `(1,)`.
     assert_eq!(paired[1].json()["after"]["pair"], "KDEsKQ==");
 
-    site.result(&["--repair", "--delete-old-keys"], "repaired");
+    let [repair, delete] = ["walpost verify FILE --repair", "--delete-old-keys"]
+        .map(|start| snippet("docs/table-changes.md", start));
+    let options: Vec<&str> = repair.split(' ').skip(3).chain([delete.as_str()]).collect();
+    site.result(&options, "repaired");
     for table in ["cut", "emptied", "parts", "rekeyed"] {
         assert_fold_is_table(&mut site.scene, table);
     }

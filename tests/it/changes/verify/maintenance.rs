@@ -6,6 +6,7 @@ use super::Site;
 use super::marks::marks;
 use crate::changes::{ORDERS, connector, scene_on, summary, tail, topic};
 use crate::support::kafka::Options;
+use crate::support::manual::snippet;
 use crate::support::postgres::{PASSWORD, Shutdown, USER};
 use crate::support::scene::REPORT_STATISTICS;
 use crate::support::sources::stream;
@@ -149,18 +150,24 @@ fn the_alarm_after_a_longer_column_list_names_that_list() {
     let mut scene = scene_on("listed", Postgres::shared_at_least(15));
     let name = scene.name.clone();
     scene.sql(&format!(
-        "create publication {name} for table orders (id) with (publish = '{OPERATIONS}')"
+        "alter table orders add state text, add total int; create table customers (id int primary key);
+         create publication {name} for table orders (id), customers with (publish = '{OPERATIONS}')"
     ));
+    let customers = topic(&scene, "customers");
+    scene.kafka.create_topic(&customers, 1, &[]);
     let connector = connector(&scene)
+        .set("table.include.list", "public.orders,public.customers")
         .set("publication.autocreate.mode", "disabled")
-        .set("column.rule.mismatch.accept.list", "public.orders.note");
+        .set(
+            "column.rule.mismatch.accept.list",
+            "public.orders.state,public.orders.total",
+        );
     let worker = scene.worker();
     let mut site =
         Site::start(scene, worker, connector).allowing_codes(&["rows_changed_without_events"]);
     assert!(marks(&mut site).is_empty());
-    site.scene.sql(&format!(
-        "alter publication {name} set table orders (id, note)"
-    ));
+    let alter = snippet("docs/table-changes.md", "ALTER PUBLICATION shop");
+    site.scene.sql(&alter.replace("shop", &name));
     site.walpost.check_catalog();
     site.walpost.wait_complaint(&[CHANGED_LIST]);
     wait::until("the status names the list", wait::SOON, || {
