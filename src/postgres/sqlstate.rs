@@ -22,6 +22,8 @@ pub(crate) enum Doing {
     ReadingWal,
     /// CREATE_REPLICATION_SLOT.
     CreatingSlot,
+    /// `pg_copy_logical_replication_slot`.
+    CopyingSlot,
     /// SET TRANSACTION SNAPSHOT.
     ImportingSnapshot,
     /// START_REPLICATION and all that follows.
@@ -346,7 +348,20 @@ static RULES: &[Rule] = &[
         "the database is read-only; if the server is a standby, name its primary in database.hostname; \
          otherwise turn off default_transaction_read_only for the role or the database",
     ),
-    rule_of("53400", Class::Config, losses::FREE_A_SLOT),
+    during(
+        Doing::CreatingSlot,
+        "53400",
+        Class::Config,
+        losses::FREE_A_SLOT,
+    ),
+    during(
+        Doing::CopyingSlot,
+        "53400",
+        Class::Config,
+        losses::FREE_A_SLOT,
+    ),
+    // The server's message names the limit, such as `temp_file_limit`.
+    rule_of("53400", Class::Config, ""),
     rule_of(
         "53300",
         Class::Retriable,
@@ -424,7 +439,7 @@ fn log_code(sqlstate: &str, doing: Doing, class: Class) -> LogCode {
         ("42501", _) => LogCode::PostgresPrivilegeMissing,
         ("3F000" | "42P01" | "42703" | "42883", _) => LogCode::PostgresObjectMissing,
         ("53300", _) => LogCode::PostgresTooManyConnections,
-        ("53400", _) => LogCode::SlotLimitReached,
+        ("53400", Doing::CreatingSlot | Doing::CopyingSlot) => LogCode::SlotLimitReached,
         (TOO_LARGE | "22021", _) => LogCode::RowUnreadable,
         _ => match sqlstate.get(..2) {
             Some("08") => LogCode::PostgresUnreachable,
@@ -446,6 +461,16 @@ mod tests {
             error.into_failure("log in", Doing::Anything).to_string(),
             "log in: password authentication failed (SQLSTATE 28P01). Check database.user and database.password."
         );
+    }
+
+    #[test]
+    fn only_the_creation_of_a_slot_lacks_a_free_one() {
+        let error = ServerError::new("53400", "a limit is exceeded");
+        let creation = error.clone().into_failure("create", Doing::CreatingSlot);
+        assert_eq!(creation.code(), LogCode::SlotLimitReached);
+        let sort = error.into_failure("sort", Doing::Anything);
+        assert_eq!(sort.code(), LogCode::PostgresError);
+        assert!(!sort.to_string().contains("slot"), "{sort}");
     }
 
     #[test]

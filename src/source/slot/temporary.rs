@@ -205,7 +205,7 @@ pub(in crate::source) async fn copy_slot(
         literal(&connector.slot.name)
     );
     let connection = &mut replication.connection;
-    connection.query(&attempt, Doing::Anything, &sql).await?;
+    connection.query(&attempt, Doing::CopyingSlot, &sql).await?;
     Ok((replication, name))
 }
 
