@@ -74,25 +74,32 @@ impl RunningStream<'_> {
         }
         self.pipeline.sender.abort().await;
         flushed?;
+        let slot = &self.context.connector.slot;
+        let outcome = if slot.drop_on_stop {
+            "are dropped with the slot"
+        } else {
+            "will be redelivered"
+        };
         if self.reader.source.in_transaction() {
             warn!(
                 LogCode::ShutdownIncomplete,
-                "stopped inside a transaction, its events will be redelivered"
+                "stopped inside a transaction, its events {outcome}"
             );
         } else if left > 0 {
             warn!(
                 LogCode::ShutdownIncomplete,
                 events = left,
-                "stopped before kafka acknowledged all events; the rest will be redelivered"
+                "stopped before kafka acknowledged all events; the rest {outcome}"
             );
         }
         self.reader.source.stop().await?;
-        if self.context.connector.slot.drop_on_stop {
-            let slot = &self.context.connector.slot.name;
-            ReplicationSlot::new(&self.session, slot).drop().await?;
+        if slot.drop_on_stop {
+            ReplicationSlot::new(&self.session, &slot.name)
+                .drop()
+                .await?;
             warn!(
                 LogCode::SlotDropOnStop,
-                slot,
+                slot = slot.name,
                 "dropped the slot (slot.drop.on.stop); rows written from now on are not streamed"
             );
         }
