@@ -1,7 +1,7 @@
 //! A file below the size limit is read in bounded memory, whatever it holds.
 
 use crate::config::files::{MINIMAL, STRIMZI, write};
-use crate::support::command::binary;
+use crate::support::command::{binary, unwrapped};
 use crate::support::plain::plain;
 
 /// `item` between `start` and `end`, as often as fits into 16 MiB.
@@ -22,7 +22,7 @@ fn validates_in_one_gigabyte(content: &str, code: i32, text: &str) {
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let start: String = said.chars().take(500).collect();
     assert_eq!(output.status.code(), Some(code), "{start}");
-    assert!(said.contains(text), "{start}");
+    assert!(unwrapped(&said).contains(text), "{start}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::queue::{dlq, listed, poison, start_with, tolerant, topic};
 use crate::sink::{self, Writer, expect_effects};
 use crate::support::advice::{Step, paste};
-use crate::support::codes::KAFKA_OUTAGE;
+use crate::support::codes::{KAFKA_OUTAGE, POSTGRES_OUTAGE};
 use crate::support::connector::write_files;
 use crate::support::consumer::numbers;
 use crate::support::kafka::Options;
@@ -238,8 +238,10 @@ fn a_topic_that_was_truncated_and_has_grown_back_is_reported() {
     let kafka = Kafka::start(&Options::default());
     let mut scene = Scene::on("pending", Postgres::shared(), kafka);
     let connector = tolerant(&scene).set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+    // The process is frozen while the broker restarts, which can outlast the walsender's timeout.
     let mut walpost = start_with(&scene.worker(), &connector)
         .allowing_codes(KAFKA_OUTAGE)
+        .allowing_codes(POSTGRES_OUTAGE)
         .allowing("are lost");
     for (key, n) in ["a", "b", "c"].into_iter().zip(1..) {
         poison(&mut scene, key, n);

@@ -134,7 +134,7 @@ pub(crate) fn script_in(line: &str) -> String {
     script
 }
 
-fn unwrapped(output: &str) -> String {
+pub(crate) fn unwrapped(output: &str) -> String {
     let mut text = String::new();
     for line in output.lines() {
         if line.starts_with(' ') && text.pop().is_some() {
