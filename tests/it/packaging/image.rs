@@ -161,14 +161,15 @@ fn an_image_is_built_from_all_that_the_binary_is_made_of() {
         .lines()
         .filter_map(|line| line.strip_prefix('!'))
         .collect();
-    let built = Path::new(env!("CARGO_BIN_EXE_walpost")).with_file_name("deps");
-    let lists = fs::read_dir(built)
+    // rustc lists the files that it has read beside the output of each compilation.
+    let builds = Path::new(env!("CARGO_BIN_EXE_walpost")).with_file_name("build/walpost");
+    let made_of: String = fs::read_dir(builds)
         .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let lists = lists.filter(|path| path.to_string_lossy().contains("/walpost-"));
-    let lists = lists.filter(|path| path.extension().is_some_and(|name| name == "d"));
-    let made_of: String = lists
-        .map(|path| fs::read_to_string(path).unwrap())
+        .filter_map(|build| {
+            let build = build.unwrap();
+            let list = format!("out/walpost-{}.d", build.file_name().display());
+            fs::read_to_string(build.path().join(list)).ok()
+        })
         .collect();
     let sources: BTreeSet<PathBuf> = made_of
         .split_whitespace()
