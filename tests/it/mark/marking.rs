@@ -528,7 +528,11 @@ fn a_statement_that_leaves_its_rows_unsent_is_reported() {
 
 #[test]
 fn a_sweep_that_fails_is_reported_and_repeated() {
-    let mut outbox = marked().allowing_codes(&["marking_incomplete", "verification_failed"]);
+    let mut outbox = marked().allowing_codes(&[
+        "marking_incomplete",
+        "name_unmatched",
+        "verification_failed",
+    ]);
     outbox.deliver(1..=3);
     outbox.scene.sql("update outbox set sent_at = null");
     let outbox = outbox.set("outbox.time.column", "inserted");

@@ -189,7 +189,9 @@ fn a_restored_slot_that_lacks_its_publication_is_a_mismatch() {
 
 #[test]
 fn a_publication_that_is_dropped_after_the_offset_is_no_restore() {
-    let mut outbox = Outbox::new("restore").set("lsn.flush.mode", "manual");
+    let mut outbox = Outbox::new("restore")
+        .allowing_codes(&["config_warning"])
+        .set("lsn.flush.mode", "manual");
     let mut walpost = outbox.spawn();
     walpost.wait_streaming();
     outbox.insert([1]);
@@ -216,7 +218,7 @@ fn a_publication_that_is_dropped_after_the_offset_is_no_restore() {
 #[cfg_attr(not(debug_assertions), ignore = "needs pause points")]
 fn a_replay_skips_earlier_commits_and_is_named_while_it_lasts() {
     let mut outbox = outbox(Postgres::shared())
-        .allowing_codes(&["offset_check_slow"])
+        .allowing_codes(&["config_warning", "offset_check_slow"])
         .set("lsn.flush.mode", "manual");
     let relay = Relay::to(outbox.scene.postgres.port());
     outbox = outbox.set("database.port", &relay.port().to_string());

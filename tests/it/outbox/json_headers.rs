@@ -115,7 +115,8 @@ fn an_invalid_object_is_poison_and_its_dead_letter_keeps_the_column() {
     let tolerant = (connector.set("errors.tolerance", "all"))
         .set("errors.deadletterqueue.topic.name", &scene.topic("dead"));
     scene.sql(&format!(
-        "insert into outbox (aggregatetype, aggregateid, headers) values ('no topic', 'k', $${OBJECT}$$)"
+        "insert into outbox (aggregatetype, aggregateid, payload, headers)
+         values ('no topic', 'k', '1', $${OBJECT}$$)"
     ));
     let mut walpost = Walpost::start(&scene.worker(), &[&tolerant]).allowing("dead-letter topic");
     scene.tail("dead").at_least(invalid.len() + 1);

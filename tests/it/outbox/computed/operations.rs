@@ -80,7 +80,8 @@ fn recovery_repair_locate_and_check_use_the_computed_key_and_topic() {
 #[test]
 fn a_poison_value_blocks_its_computed_key_and_stays_unsent_until_its_replay() {
     const KEYLESS: &str = "7b1c0e52-3a41-4c6e-9d10-5f2a8e4b6c01";
-    let outbox = outbox().allowing_codes(&["event_dead_lettered"]);
+    // Routing by a stored column leaves the computed `aggregatetype` without effect.
+    let outbox = outbox().allowing_codes(&["config_warning", "event_dead_lettered"]);
     let letters = outbox.scene.topic("dead");
     let mut outbox = outbox
         .set("errors.tolerance", "all")
