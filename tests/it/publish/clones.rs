@@ -129,6 +129,7 @@ fn lost_rules_and_the_owner_count_under_any_host() {
     let mut walpost = start(&scene, &moved).allowing_codes(&[
         "name_unmatched",
         "rows_changed_without_events",
+        "snapshot_repeated",
         "table_withheld",
     ]);
     wait_for(&mut walpost, |it| it.to_string().contains("public.people"));

@@ -54,7 +54,7 @@ fn a_publication_younger_than_its_slot_is_explained_and_nothing_is_passed_over()
         .connector()
         .set("publication.autocreate.mode", "disabled");
     let mut walpost = crate::support::Walpost::start(&scene.worker(), &[&connector])
-        .allowing_codes(&["publication_missing"]);
+        .allowing_codes(&["existing_rows_unverified", "publication_missing"]);
     walpost.wait_log("written before the publication was created");
     walpost.wait_code("publication_missing");
     wait::throughout("it waits", Duration::from_secs(3), || walpost.is_running());

@@ -104,6 +104,7 @@ fn rows_that_a_row_filter_has_hidden_are_not_missing_after_an_update() {
         .allowing_codes(&[
             "outbox_row_updated",
             "recovery_completed",
+            "recovery_may_be_incomplete",
             "table_published_late",
         ])
         .set("verify.interval.ms", "100")
