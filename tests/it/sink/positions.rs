@@ -356,14 +356,15 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
 fn two_databases_in_one_consumer_group_are_not_ready() {
     let (mut scene, mut copy) = (scene("production"), scene("copy"));
     let (writer, connector) = (Writer::new(&scene, 2), sink(&scene, EFFECT));
-    let mut production = start(&scene, &connector).allowing_codes(&["consumer_group_conflict"]);
+    // A sink that gets a partition back finds the group's offset ahead of its own database.
+    let codes = ["consumer_group_conflict", "sink_database_restored"];
+    let mut production = start(&scene, &connector).allowing_codes(&codes);
     writer.events(1, 10);
     expect_effects(&mut scene, 10);
     copy.postgres
         .restore_dump(&copy.name, &scene.postgres.dump(&scene.name));
     let url = sink(&copy, EFFECT).get("connection.url").to_owned();
-    let mut staging = start(&scene, &connector.set("connection.url", &url))
-        .allowing_codes(&["consumer_group_conflict"]);
+    let mut staging = start(&scene, &connector.set("connection.url", &url)).allowing_codes(&codes);
     staging.wait_log(r#""partitions":1"#);
     writer.events(11, 20);
     for walpost in [&mut production, &mut staging] {

@@ -418,7 +418,10 @@ fn start_waiting(outbox: &Outbox) -> Walpost {
 
 #[test]
 fn a_recreated_outbox_is_recovered_unless_there_is_also_a_gap() {
-    let mut outbox = dropped_outbox().with_faults();
+    // Verification would see delivered rows vanish with their table. A recovery then continues with a warning.
+    let mut outbox = dropped_outbox()
+        .with_faults()
+        .set("verify.interval.ms", "0");
     let mut walpost = start_waiting(&outbox);
     outbox.scene.sql(RECREATE);
     walpost.wait_ready();
@@ -451,6 +454,7 @@ fn a_recreated_outbox_is_recovered_unless_there_is_also_a_gap() {
 #[test]
 fn a_recreated_outbox_does_not_overtake_the_backlog_of_the_old_one() {
     let mut outbox = dropped_outbox().allowing_codes(&[
+        "events_missing",
         "name_unmatched",
         "recovery_rejected",
         "table_published_late",
