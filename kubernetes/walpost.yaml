@@ -83,7 +83,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: 6077160ee71298c9ddc19e21009c096ce2a1689ce3d746758a23e20ce484e574
+        checksum/config: bf78719b18a4de5f5a1a17c2659cb71c0b8552c6bfe86a8677c4327a2666d9cc
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
