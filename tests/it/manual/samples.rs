@@ -163,7 +163,7 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
         );
     };
     expect_remedy(&[], &["cannot be resolved"]);
-    assert!(read("docs/log-codes.md").contains("make its variable or file available"));
+    assert!(read("docs/log-codes.md").contains("variable or file must be available"));
     expect_remedy(&ENVIRONMENT, &["Check sasl.mechanism and sasl.jaas.config"]);
     scene
         .kafka

@@ -131,7 +131,10 @@ fn the_connect_image_replaces_debeziums_with_the_same_variables() {
         "table_missing",
         "table_used_during_wait",
     ]);
-    walpost.wait_log("CONNECT_VALUE_CONVERTER is ignored");
+    // The entry point's warning is not JSON.
+    let ignored = "CONNECT_VALUE_CONVERTER is ignored";
+    walpost.allow(ignored);
+    walpost.wait_log(ignored);
     walpost.wait_ready();
     assert!(container.is_healthy());
     let port = container.port;
