@@ -155,25 +155,19 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     let [source, sink] = source_and_sink(&scene);
 
     // Each message, or else the list of codes, says what to do.
-    let expect_remedy = |environment: &[(&str, &str)], wordings: &[&str]| {
-        let output = run_with(&["check", "-w", &worker, &source], environment).text();
-        assert!(
-            wordings.iter().any(|remedy| output.contains(*remedy)),
-            "none of {wordings:?} in: {output}"
-        );
+    let expect_remedy = |environment: &[(&str, &str)], remedy: &str| {
+        run_with(&["check", "-w", &worker, &source], environment).says(&[remedy]);
     };
-    expect_remedy(&[], &["cannot be resolved"]);
+    expect_remedy(&[], "cannot be resolved");
     assert!(read("docs/log-codes.md").contains("variable or file must be available"));
-    expect_remedy(&ENVIRONMENT, &["Check sasl.mechanism and sasl.jaas.config"]);
+    expect_remedy(&ENVIRONMENT, "Check sasl.mechanism and sasl.jaas.config");
     scene
         .kafka
         .set_password("SCRAM-SHA-512", "walpost", KAFKA_PASSWORD);
-    let grants = [
-        "Grant the producer's principal",
-        "Grant the client's principal",
-        "grant CREATE",
-    ];
-    expect_remedy(&ENVIRONMENT, &grants);
+    expect_remedy(
+        &ENVIRONMENT,
+        "Grant the client's principal READ, WRITE and DESCRIBE",
+    );
     grant_documented_acls(&scene.kafka);
 
     let start = |file: &str| {
