@@ -104,7 +104,9 @@ fn rows_that_a_row_filter_has_hidden_are_not_missing_after_an_update() {
         .allowing_codes(&[
             "outbox_row_updated",
             "recovery_completed",
+            // The recovery leaves the hidden rows out if the horizon has passed them, and publishes them otherwise.
             "recovery_may_be_incomplete",
+            "recovery_order_unknown",
             "table_published_late",
         ])
         .set("verify.interval.ms", "100")
