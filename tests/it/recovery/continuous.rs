@@ -594,7 +594,8 @@ fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
     outbox.skip_backlog();
     let mut walpost = outbox.start();
     let mut runs = Runs::from_now(&mut walpost);
-    wait::until("a run", 4 * wait::SOON, || runs.count(&mut walpost) == 1);
+    // An unoptimized build needs minutes of CPU time to route these rows twice.
+    wait::until("a run", 10 * wait::SOON, || runs.count(&mut walpost) == 1);
     let verification = &connector(&mut walpost)["verification"];
     assert_eq!(summary(verification), "verified 0, missing 460000");
     assert!(walpost.peak_memory() < 150 << 20);
