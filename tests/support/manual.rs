@@ -4,8 +4,11 @@ use std::path::Path;
 
 use fancy_regex::Regex;
 
+use super::Scene;
+use super::advice::paste;
 use super::command::{Finished, run};
 use super::connector::{Connector, Worker, write_files};
+use super::postgres::USER;
 
 /// The text of a file, by absolute path or relative to the repository.
 pub(crate) fn read(path: impl AsRef<Path>) -> String {
@@ -45,9 +48,36 @@ pub(crate) fn snippet(page: &str, start: &str) -> String {
     groups.get(1).unwrap().as_str().to_owned()
 }
 
-/// Runs a `walpost` command without quotes, with the test's files in place of its JSON file.
+/// The indented sample on `page` from `start` to the next empty line, without its indentation.
+#[track_caller]
+pub(crate) fn indented_block(page: &str, start: &str) -> String {
+    let text = read(page);
+    let Some(position) = text.find(&format!("    {start}")) else {
+        panic!("{page} has no indented sample that begins with {start:?}");
+    };
+    let block = text[position..].split("\n\n").next().unwrap();
+    block.lines().map(str::trim).collect::<Vec<_>>().join("\n")
+}
+
+/// Runs a command line in which `psql` connects to the scene's server as the superuser. It must succeed.
+#[track_caller]
+pub(crate) fn run_psql_sample(line: &str, scene: &Scene) -> Finished {
+    let (host, port) = (scene.postgres.socket_folder(), scene.postgres.port());
+    let script = format!(
+        "set -o pipefail; export PSQLRC=/dev/null PGHOST='{}' PGPORT={port} PGUSER={USER} PGDATABASE={}; {line}",
+        host.display(),
+        scene.name
+    );
+    let finished = paste(&script, 0).expect(0);
+    // `psql` continues after an error.
+    assert!(!finished.stderr.contains("ERROR"), "{finished:#?}");
+    finished
+}
+
+/// Runs a `walpost` command without quotes, with the test's files in place of its own.
 pub(crate) fn run_sample(command: &str, worker: &Worker, connector: &Connector) -> Finished {
     let files = write_files(worker, &[connector]);
+    let command = command.replace(" -w worker.properties", "");
     let mut arguments = Vec::new();
     for word in command.strip_prefix("walpost ").unwrap().split_whitespace() {
         if word.ends_with(".json") {

@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use super::{initialized, read_file};
 use crate::commands::init::start;
+use crate::support::manual::{run_psql_sample, snippet};
 use crate::support::scene::file;
 use crate::support::{Scene, postgres as server, wait};
 
@@ -81,5 +82,11 @@ fn only_the_named_slot_is_dropped_and_the_others_are_listed() {
 
     scene.sql("select pg_create_physical_replication_slot('debezium')");
     assert!(decommission(&scene, "").contains("physical slot"));
+    assert_eq!(slots_and_publications(&mut scene), [1, 0]);
+
+    scene.sql("create publication dbz_publication");
+    scene.sql("select pg_create_logical_replication_slot('shop_outbox', 'pgoutput')");
+    let uninstall = snippet("docs/install.md", "walpost sql decommission");
+    run_psql_sample(&uninstall.replace("psql shop", "psql"), &scene);
     assert_eq!(slots_and_publications(&mut scene), [1, 0]);
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::source::{keyed, scene};
 use super::{decoded, expanded, gateway, insert, script, subject};
+use crate::support::manual::indented_block;
 use crate::support::registry::Registry;
 use crate::support::{Connector, Scene, Walpost, wait, weight};
 
@@ -15,9 +16,11 @@ const MODE: &str = "event.converting.failure.handling.mode";
 const REPLACED: &str = "walpost_replaced_values_total";
 
 pub(super) fn latest(scene: &Scene, port: u16) -> Connector {
-    expanded(scene, port)
-        .set("value.converter.auto.register.schemas", "false")
-        .set("value.converter.use.latest.version", "true")
+    let connector = scene.connector().confluent_avro(port);
+    let url = connector.get("value.converter.schema.registry.url");
+    let sample =
+        indented_block("docs/avro.md", "value.converter=").replace("http://registry:8081", url);
+    connector.set_lines(&sample)
 }
 
 pub(super) fn record(name: &str, fields: &Value) -> Value {

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{ORDERS, json, summary};
 use crate::commands::init::{PASSWORD, file, fresh, init, start};
 use crate::support::command::run_with;
+use crate::support::manual::indented_block;
 
 #[test]
 fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
@@ -193,19 +194,31 @@ fn a_schema_is_selected_with_its_future_tables() {
     let advice = init(&scene, &empty).expect(0).stdout;
     let written = fs::read_to_string(file(&scene)).unwrap();
     let statements: String = advice.lines().filter(|line| line.ends_with(';')).collect();
+    let publication = scene
+        .client()
+        .query_one("select pubname::text from pg_publication", &[])
+        .unwrap();
+    let documented = indented_block("docs/change-events-tables.md", "GRANT SELECT")
+        .replace("public.new_table", r#""Sales".documented"#)
+        .replace("shop_changes", publication.get::<_, &str>(0));
     let mut walpost = start(&scene).allowing_codes(&["table_not_published"]);
     scene.sql(&format!(
         r#"set role shop_owner;
            create table "Sales".scratch as select 1 as n; delete from "Sales".scratch;
            drop table "Sales".scratch;
            create table "Sales".new_table (id int primary key, types oidvector);
-           insert into "Sales".new_table values (1, '23 25'); {statements} reset role"#
+           insert into "Sales".new_table values (1, '23 25'); {statements}
+           create table "Sales".documented (id int primary key);
+           insert into "Sales".documented values (1); {documented} reset role"#
     ));
     // The row precedes the statements, so an incremental snapshot publishes it.
     let mut tail = scene.follow(&[&format!("{}.changes.Sales.new_table", scene.name)]);
     let record = json(&tail.at_least(1)[0].value);
     assert_eq!(record["after"], json!({"id": 1, "types": [23, 25]}));
+    let mut tail = scene.follow(&[&format!("{}.changes.Sales.documented", scene.name)]);
+    assert_eq!(json(&tail.at_least(1)[0].value)["after"], json!({"id": 1}));
     walpost.stop();
+    scene.sql(r#"drop table "Sales".documented"#);
     init(&scene, &empty).expect(0);
     assert_eq!(fs::read_to_string(file(&scene)).unwrap(), written);
 

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::postgres::managed::unprivileged;
 use crate::support::command::run_files;
 use crate::support::dry_run::DryRun;
+use crate::support::manual::{run_sample, snippet};
 use crate::support::{Connector, Scene, ports};
 
 fn preview(scene: &Scene, connector: &Connector, options: &[&str]) -> String {
@@ -41,6 +42,9 @@ fn it_prints_what_run_publishes_with_only_the_select_privilege() {
             .count(),
         12
     );
+    let sample = snippet("docs/cli.md", "walpost preview -w");
+    let first_rows = run_sample(&sample, &scene.worker(), &reader).expect(0);
+    assert_eq!(first_rows.stdout.matches("topic ").count(), 3);
     let _walpost = scene.start();
     for (row, record) in rows.iter().zip(scene.tail("order").at_least(12)) {
         assert_eq!(row["topic"], scene.topic("order"));

@@ -4,6 +4,7 @@ use crate::dry_run::shadow::{counts, shadow};
 use crate::dry_run::shadow_switch::expect_cause;
 use crate::support::command::run_files;
 use crate::support::kafka::Options;
+use crate::support::manual::{run_sample, snippet};
 use crate::support::{Kafka, Postgres, Scene};
 
 #[test]
@@ -13,7 +14,8 @@ fn the_checks_of_marking_and_verification_apply() {
         .set("mark.unsent.condition", "sent_at IS NULL")
         .set("verify.interval.ms", "60000")
         .set("outbox.time.column", "created_at");
-    run_files(&["shadow", "--for", "1s"], &scene.worker(), &[&file])
+    let sample = snippet("docs/cli.md", "walpost shadow -w");
+    run_sample(&sample, &scene.worker(), &file)
         .expect(2)
         .says(&[
             "would not start",

@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 
 use crate::cluster::takeover::distributed;
 use crate::support::http::{self, Answer};
+use crate::support::manual::indented_block;
 use crate::support::plain::plain;
 use crate::support::tls::Authority;
-use crate::support::{Scene, Walpost, wait};
+use crate::support::{Scene, Walpost, ports, wait};
 
 const JSON: &[(&str, &str)] = &[("Content-Type", "application/json")];
 
@@ -258,18 +259,16 @@ fn the_interface_can_ask_for_a_login_and_speak_tls() {
     let read = |path| std::fs::read_to_string(path).unwrap();
     std::fs::write(&store, read(&identity.key) + &read(&identity.certificate)).unwrap();
     std::fs::write(&users, "ann=first\n").unwrap();
-    let extension =
-        "org.apache.kafka.connect.rest.basic.auth.extension.BasicAuthSecurityRestExtension";
-    let worker = scene
-        .worker()
-        .set("listeners", "https://127.0.0.1:0")
-        .set("listeners.https.ssl.keystore.type", "PEM")
-        .set(
-            "listeners.https.ssl.keystore.location",
-            &store.display().to_string(),
-        )
-        .set("rest.extension.classes", extension)
-        .set("rest.users.file", &users.display().to_string());
+    let sample = indented_block("docs/security.md", "rest.extension.classes=")
+        .replace(":8083", "127.0.0.1:0")
+        .replace(":8084", &format!(":{}", ports::free()))
+        .replace("/etc/walpost/rest.pem", store.to_str().unwrap())
+        .replace("/etc/walpost/users", users.to_str().unwrap());
+    let mut worker = scene.worker();
+    for line in sample.lines() {
+        let (property, value) = line.split_once('=').unwrap();
+        worker = worker.set(property, value);
+    }
     let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
     let port = walpost.port();
     let status = |request: &str, login| {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::publish::restart::{Load, check, wait_delivered};
 use crate::support::kafka::Options;
+use crate::support::manual::indented_block;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 /// A leader dies under load: its followers take over and nothing is lost or out of order. A topic
@@ -20,9 +21,15 @@ fn a_lost_leader_costs_nothing_and_too_few_replicas_are_waited_for() {
     });
     let mut scene = Scene::on("cluster", Postgres::shared(), kafka);
     let topic = scene.topic("order");
-    scene
-        .kafka
-        .create_topic(&topic, 1, &[("min.insync.replicas", "2")]);
+    let sample = indented_block("docs/kafka.md", "replication.factor=");
+    let mut settings: Vec<(&str, &str)> = sample
+        .lines()
+        .map(|line| line.split_once('=').unwrap())
+        .collect();
+    // The factor is an argument of the request, and no setting of the topic.
+    let (_, factor) = settings.remove(0);
+    assert_eq!(factor, scene.kafka.replicas().to_string());
+    scene.kafka.create_topic(&topic, 1, &settings);
     let strict = scene.topic("strict");
     scene
         .kafka

@@ -4,9 +4,29 @@ use serde_json::{Value, json};
 
 use crate::changes;
 use crate::sink::sink;
-use crate::support::manual::{code_blocks, snippet};
+use crate::support::manual::{code_blocks, indented_block, snippet};
 use crate::support::scene::file;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
+
+#[test]
+fn the_router_changes_the_topic_and_adds_headers() {
+    let mut scene = Scene::new("routing");
+    scene.sql("alter table outbox add tenant text default 'acme'");
+    let properties =
+        indented_block("docs/routing.md", "transforms=").replace("sales", &scene.topic("sales"));
+    let mut walpost = Walpost::start(
+        &scene.worker(),
+        &[&scene.connector().set_lines(&properties)],
+    );
+    walpost.wait_streaming();
+    scene
+        .sql("insert into outbox (aggregatetype, aggregateid, payload) values ('order', 'k', '1')");
+    let mut tail = scene.tail("sales.order");
+    let record = &tail.at_least(1)[0];
+    assert_eq!(record.header("eventType"), Some("T"));
+    assert_eq!(record.header("tenant"), Some("acme"));
+    walpost.stop();
+}
 
 #[test]
 fn an_outbox_event_gets_cloudevents_headers() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::create_table;
 use crate::kit::tiers::listed_tests;
 use crate::sql::resend::scene;
+use crate::support::manual::{run_psql_sample, snippet};
 
 /// `tests/guarantees.md` names, for each promise, the tests that break without it.
 #[test]
@@ -67,7 +68,9 @@ fn the_sql_samples_of_the_inbox_and_outbox_pages_work() {
     .concat();
     let blocks = page.split("```sql\n").skip(1);
     let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
-    let mut scene = scene(&["outbox.sql", "cleanup.sql", "guards.sql", "inbox.sql"]);
+    let mut scene = scene(&["outbox.sql", "cleanup.sql", "guards.sql"]);
+    let create_inbox = snippet("docs/inbox.md", "walpost sql inbox |");
+    run_psql_sample(&create_inbox.replace("psql billing", "psql"), &scene);
     scene.sql(&create_table("docs/inbox.md", "payment"));
     // The reference adds `seq` to an older table.
     scene.sql(

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::command::{PAYLOAD_MARKER, run_files};
+use crate::support::manual::snippet;
 use crate::support::outbox::{Outbox, counts};
 use crate::support::{Connector, Record, Scene, Walpost};
 
@@ -26,7 +27,8 @@ fn scene(column_type: &str) -> (Scene, Connector) {
     let mut scene = Scene::since(14, "headers");
     scene.sql(&format!("alter table outbox add headers {column_type}"));
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
-    let connector = scene.connector().router(OPTION, "headers");
+    let sample = snippet("docs/routing.md", &format!("transforms.outbox.{OPTION}="));
+    let connector = scene.connector().set_lines(&sample);
     (scene, connector)
 }
 

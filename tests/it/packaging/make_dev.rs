@@ -139,8 +139,10 @@ fn the_guide_works_until_ctrl_c_removes_everything() {
         .batch_execute(&format!("{alter} set (publish = '')"))
         .unwrap();
     dev.wait_output("If you have dropped the outbox");
-    let only_inserts = snippet("docs/table-changes.md", "ALTER PUBLICATION dbz_publication");
-    client.batch_execute(&only_inserts).unwrap();
+    for page in ["docs/table-changes.md", "docs/outbox-reference.md"] {
+        let only_inserts = snippet(page, "ALTER PUBLICATION dbz_publication");
+        client.batch_execute(&only_inserts).unwrap();
+    }
 
     let poison = "insert into outbox (aggregatetype, aggregateid, type, payload)
                   values ('order', '1', 'T', to_jsonb(repeat('x', 2000000)))";

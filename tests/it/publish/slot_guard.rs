@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use postgres::Client;
 
 use crate::support::connector::write_files;
+use crate::support::manual::{run_psql_sample, snippet};
 use crate::support::outbox::Outbox;
 use crate::support::relay::{Relay, Weather};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, ports, wait};
@@ -39,8 +40,10 @@ fn dropping(scene: &Scene, after_ms: &str) -> Connector {
 
 #[test]
 fn retained_wal_is_warned_about_makes_unready_and_its_limit_is_foreseen() {
-    let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1GB")]);
-    let mut scene = Scene::on("guard", postgres, Kafka::shared());
+    const PAGE: &str = "docs/wal-retention.md";
+    let mut scene = Scene::on("guard", Postgres::private(&[]), Kafka::shared());
+    let set_limit = snippet(PAGE, "psql -c \"ALTER SYSTEM");
+    run_psql_sample(&set_limit.replace("50GB", "1GB"), &scene);
     let connector = scene
         .connector()
         .set("slot.retained.wal.warn.bytes", "1000000")
@@ -73,6 +76,8 @@ fn retained_wal_is_warned_about_makes_unready_and_its_limit_is_foreseen() {
         status["connectors"][0]["slot"]["retained_bytes"].as_u64() >= Some(4_000_000),
         "{status}"
     );
+    let list_slots = snippet(PAGE, "psql -c \"SELECT slot_name");
+    run_psql_sample(&list_slots, &scene).says(&[name.as_str(), "| t ", "B\n"]);
     drop(held);
     // The slot moves when the server next notes which transactions run: at a checkpoint, or soon.
     wait::until("ready again", wait::SOON, || {

@@ -14,6 +14,7 @@ use crate::http::page::inspect;
 use crate::sql::resend::scene;
 use crate::support::advice::paste;
 use crate::support::command::{Finished, run_files, show_files};
+use crate::support::manual::{indented_block, run_psql_sample, snippet};
 use crate::support::pause::Pauses;
 use crate::support::{Browser, Connector, Scene, Walpost, http, postgres, wait};
 
@@ -149,7 +150,11 @@ fn a_repair_that_changes_no_row_is_reported() {
 /// The file that `connector-configs` has, with other addresses.
 #[test]
 fn the_example_runs() {
-    let mut scene = scene(&["outbox.sql", "reconcile.sql"]);
+    const PAGE: &str = "docs/reconcile.md";
+    let mut scene = scene(&["outbox.sql"]);
+    let create_reports = snippet(PAGE, "walpost sql reconcile");
+    run_psql_sample(&create_reports.replace("psql shop", "psql"), &scene);
+    scene.sql(&snippet(PAGE, "CREATE INDEX"));
     scene.sql(
         "create table orders (id int primary key, version int, status text, updated_at timestamptz default now());
          create table order_view (id text primary key, version bigint, status text, updated_at timestamptz default now());
@@ -175,6 +180,21 @@ fn the_example_runs() {
         if ours.get(property).is_empty() && property != "bootstrap.servers" {
             file = file.set(property, value.as_str().unwrap());
         }
+    }
+    for (property, start) in [
+        (
+            "business",
+            "SELECT id AS key, version, status AS state FROM orders",
+        ),
+        ("log", "SELECT DISTINCT"),
+        (
+            "read",
+            "SELECT id AS key, version, status AS state FROM order_view",
+        ),
+        ("repair.read", "INSERT INTO order_view"),
+    ] {
+        let shown = indented_block(PAGE, start).replace('\n', " ");
+        assert_eq!(shown, file.get(&format!("reconcile.{property}")));
     }
     expect(
         reconcile(&scene, &[], &file),

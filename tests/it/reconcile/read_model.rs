@@ -15,7 +15,7 @@ use crate::cluster::takeover::times;
 use crate::reconcile::{expect, reconcile, reconciliation};
 use crate::sql::file;
 use crate::sql::resend::PLACEMENT;
-use crate::support::manual::{run_sample, snippet};
+use crate::support::manual::{indented_block, run_sample, snippet};
 use crate::support::pause::Pauses;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, postgres as server, random, wait, weight,
@@ -233,7 +233,15 @@ fn six_loans_are_told_apart_and_repaired() {
         &of_source,
         &[late, wrong, "6 keys, 4 differences, 1 in flight"],
     );
-    expect(reconcile(&library.scene, &[], &soon), 3, &all);
+    let sample = indented_block("docs/reconcile.md", "$ walpost reconcile")
+        .replace(" 100", " L-100")
+        .replace("PAID", "ON_LOAN")
+        .replace("SHIPPED", "RETURNED")
+        .replace("CANCELLED", "OVERDUE")
+        .replace("2 differences", "4 differences");
+    let (command, shown) = sample["$ ".len()..].split_once('\n').unwrap();
+    expect(run_sample(command, &library.scene.worker(), &soon), 3, &all);
+    assert!(shown.lines().all(|line| all.contains(&line)), "{shown}");
     let json = reconcile(&library.scene, &["--format", "json"], &soon).expect(3);
     let lines: Vec<&str> = json.stdout.lines().collect();
     assert_eq!(

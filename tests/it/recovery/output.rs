@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::support::command::{self, Finished};
 use crate::support::connector::write_files;
+use crate::support::manual::indented_block;
 use crate::support::outbox::Outbox;
 use crate::support::plain::plain;
 use crate::support::{Walpost, cleanup};
@@ -51,10 +52,21 @@ fn verify_names_what_it_has_compared_and_its_advice_covers_the_same_rows() {
     (outbox.scene)
         .sql("alter table outbox alter created_at set default now() - interval '3 hours'");
     outbox.deliver(1..=2);
-    for (lost, period) in [(3, &["--all"][..]), (5, &["--since", "4h"])] {
+    let samples = indented_block("docs/verification.md", "walpost verify shop.json");
+    let commands: Vec<Vec<&str>> = samples
+        .lines()
+        .map(|line| {
+            line.split(' ')
+                .skip(1)
+                .take_while(|word| *word != "shop.json")
+                .collect()
+        })
+        .collect();
+    let [last_hour, six_hours, all] = commands.try_into().unwrap();
+    for (lost, words) in [(3, all), (5, six_hours)] {
         outbox.lose(lost..=lost);
         outbox.deliver(lost + 1..=lost + 1);
-        let result = run_with_odd_names(&outbox, &[&["verify"], period].concat()).expect(3);
+        let result = run_with_odd_names(&outbox, &words).expect(3);
         assert_eq!(
             last_line(&result.stdout),
             "verdict: 1 event is missing from Kafka"
@@ -65,7 +77,7 @@ fn verify_names_what_it_has_compared_and_its_advice_covers_the_same_rows() {
         );
     }
 
-    let empty = run_with_odd_names(&outbox, &["verify"]).expect(0).says(&[
+    let empty = run_with_odd_names(&outbox, &last_hour).expect(0).says(&[
         "\nperiod         since 20",
         "\nslot           inactive\n",
         "\ntable          public.outbox, rows with created_at >= 20",

@@ -6,6 +6,7 @@ use super::{
     ACCEPT_LIST, EXCLUDE_LIST, Site, TABLE_LIST, alternative_in, setting_in, wait_undecided,
 };
 use crate::commands::init_for::{members, prepare};
+use crate::support::manual::indented_block;
 use crate::support::{Kafka, Postgres, Scene};
 
 #[test]
@@ -70,10 +71,15 @@ fn a_misspelled_rule_keeps_a_further_table_out_of_the_publication() {
 #[test]
 fn an_entry_that_is_declared_absent_hides_its_future_column() {
     let mut site = Site::new("absent");
-    site.set(EXCLUDE_LIST, "public.item.ssn,public.item.tax_id");
+    let sample = indented_block("docs/hide-columns.md", "column.exclude.list=")
+        .replace("customers.email", "item.ssn")
+        .replace("customers.contact", "item.tax_id");
+    let (both_names, absent) = sample.split_once('\n').unwrap();
+    site.paste(both_names);
     let error = site.expect_failed_start("\"public.item.tax_id\" in column.exclude.list");
     let line = setting_in(&error);
     assert_eq!(line, "column.rule.absent.list=public.item.tax_id");
+    assert_eq!(line, absent);
 
     site.paste(&line);
     let mut walpost = site.start();

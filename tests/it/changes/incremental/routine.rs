@@ -6,6 +6,7 @@ use super::super::{ORDERS, connector, summary, tail};
 use super::start;
 use super::tables::{create_topics, settle};
 use crate::support::command::run_files;
+use crate::support::manual::snippet;
 use crate::support::postgres::USER;
 use crate::support::{Kafka, Postgres, Scene, Walpost};
 
@@ -127,11 +128,12 @@ fn assert_pruning_is_routine(mut scene: Scene, rotation: &str, removal: &str) {
             "parts_p40",
         ],
     );
+    let pruned = snippet("docs/change-events-tables.md", "migration.pruned.tables=");
     let connector = connector(&scene)
         .set("table.include.list", "public.*")
         .set("publication.autocreate.mode", "disabled")
         .set("column.exclude.list", "public.parts.secret")
-        .set("migration.pruned.tables", "public.parts");
+        .set_lines(&pruned.replace("measurements", "parts"));
     let mut walpost = start(&scene, &connector);
     scene.sql(rotation);
     assert_undisturbed(&scene, &mut walpost);

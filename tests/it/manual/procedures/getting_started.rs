@@ -52,8 +52,12 @@ fn from_init_to_an_event_a_poison_event_a_recovery_and_a_sink() {
     let mut walpost = publish.start_with_own_file(3, &outbox);
     publish.run(4, &outbox);
     publish.run(5, &outbox);
-    publish.replace("' status", format!("' status 127.0.0.1:{}", walpost.port()));
+    publish.replace(
+        "' status",
+        format!("' status --url 127.0.0.1:{}", walpost.port()),
+    );
     publish.run(6, &outbox);
+    publish.run_block(&sample("docs/monitoring.md", "console"), &outbox);
 
     let mut poison = open("Handle a poison event");
     poison.share_directory(&publish);

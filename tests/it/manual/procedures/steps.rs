@@ -157,6 +157,19 @@ impl Procedure {
         (commands.iter()).try_for_each(|example| self.execute(example, outbox, code))
     }
 
+    /// Repeats the only command of a `console` block that is not a step, until its output matches.
+    #[track_caller]
+    pub(super) fn run_block(&self, block: &str, outbox: &Outbox) {
+        let (command, output) = block["$ ".len()..].split_once('\n').unwrap();
+        let example = Example {
+            command: command.to_owned(),
+            output: output.to_owned(),
+        };
+        wait::until(block, wait::SOON, || {
+            self.execute(&example, outbox, 0).is_ok()
+        });
+    }
+
     fn execute(&self, example: &Example, outbox: &Outbox, code: i32) -> Result<(), String> {
         let bash = Path::new("bash");
         // `pg_ctl` and `pg_upgrade` refuse to run as root.
