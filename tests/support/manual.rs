@@ -74,6 +74,16 @@ pub(crate) fn run_psql_sample(line: &str, scene: &Scene) -> Finished {
     finished
 }
 
+/// The arguments of a `walpost run` sample. `files` has the test's path for each file that the page names.
+pub(crate) fn run_arguments(command: &str, files: &[(&str, &str)]) -> Vec<String> {
+    let mut arguments = Vec::new();
+    for word in command.strip_prefix("walpost run ").unwrap().split(' ') {
+        let file = files.iter().find(|(name, _)| *name == word);
+        arguments.push(file.map_or(word, |(_, path)| *path).to_owned());
+    }
+    arguments
+}
+
 /// Runs a `walpost` command without quotes, with the test's files in place of its own.
 pub(crate) fn run_sample(command: &str, worker: &Worker, connector: &Connector) -> Finished {
     let files = write_files(worker, &[connector]);

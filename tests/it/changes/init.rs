@@ -5,9 +5,10 @@ use std::fs;
 use serde_json::json;
 
 use super::{ORDERS, json, summary};
-use crate::commands::init::{PASSWORD, file, fresh, init, start};
+use crate::commands::init::{PASSWORD, file, fresh, init, start, start_with};
+use crate::support::advice::paste;
 use crate::support::command::run_with;
-use crate::support::manual::indented_block;
+use crate::support::manual::{indented_block, run_arguments};
 
 #[test]
 fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
@@ -116,13 +117,21 @@ fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
         )
     };
     scene.sql(&insert(1));
-    init(
-        &scene,
-        &["--change-events", "--table", "orders", "--install"],
-    )
-    .expect(0)
-    .says(&["excludes the columns public.orders.password_digest"]);
-    let mut walpost = start(&scene);
+    scene.sql("create table customers (id int primary key)");
+    let sample = indented_block("docs/change-events.md", "walpost init --change-events");
+    let commands: Vec<&str> = sample.lines().collect();
+    let [create, preview, run]: [&str; 3] = commands.try_into().unwrap();
+    let options: Vec<&str> = create.split(' ').skip(2).collect();
+    init(&scene, &options)
+        .expect(0)
+        .says(&["excludes the columns public.orders.password_digest"]);
+    let path = file(&scene).display().to_string();
+    run_with(&["check", &path], &[PASSWORD]).expect(0);
+    let preview = preview.replace("shop.changes.json", &format!("'{path}'"));
+    paste(&preview, 0)
+        .expect(0)
+        .says(&[".changes.public.orders"]);
+    let mut walpost = start_with(&scene, run_arguments(run, &[("shop.changes.json", &path)]));
     scene.sql("select pg_logical_emit_message(true, 'another tool', 'x')");
     scene.sql(&insert(2));
     let mut tail = scene.follow(&[&format!("{}.changes.public.orders", scene.name)]);

@@ -1,24 +1,28 @@
 //! From real Debezium to walpost and back, as docs/migrating-from-debezium.md says: one worker file,
 //! one connector file, one stored position, one slot, and not one event lost or doubled.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::support::connect::{self, Connect};
+use crate::support::manual::{indented_block, read};
 use crate::support::plain::plain;
 use crate::support::{Scene, Walpost, cleanup, command, wait};
+
+const PAGE: &str = "docs/migrating-from-debezium.md";
 
 /// The commands of one part of docs/migrating-from-debezium.md, in its order.
 pub(crate) struct Page {
     blocks: Vec<String>,
     folder: PathBuf,
-    environment: Vec<(&'static str, String)>,
+    exports: String,
+    name: String,
+    path: String,
 }
 
 impl Page {
     pub(crate) fn new(part: &str, folder: PathBuf, connect: &str, name: &str) -> Self {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/migrating-from-debezium.md");
-        let text = std::fs::read_to_string(file).unwrap();
+        let text = read(PAGE);
         let part = text.split(&format!("\n## {part}\n")).nth(1).unwrap();
         let part = part.split("\n## ").next().unwrap();
         let blocks = part.split("```sh\n").skip(1);
@@ -31,11 +35,11 @@ impl Page {
         Self {
             blocks: blocks.collect(),
             folder,
-            environment: vec![
-                ("CONNECT", connect.to_owned()),
-                ("NAME", name.to_owned()),
-                ("PATH", format!("{tools}:{path}")),
-            ],
+            exports: indented_block(PAGE, "export CONNECT=")
+                .replace("http://connect:8083", connect)
+                .replace("outbox-connector", name),
+            name: name.to_owned(),
+            path: format!("{tools}:{path}"),
         }
     }
 
@@ -55,10 +59,11 @@ impl Page {
     }
 
     fn run_expecting(&self, word: &str, code: i32) -> String {
+        let script = format!("{}\n{}", self.exports, self.block(word));
         let output = plain("sh")
-            .args(["-e", "-c", self.block(word)])
+            .args(["-e", "-c", &script])
             .current_dir(&self.folder)
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
+            .env("PATH", &self.path)
             .output()
             .unwrap();
         let text = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
@@ -70,7 +75,7 @@ impl Page {
     /// Starts `walpost run` as its block says: with these files, where the page may say `$NAME`.
     pub(crate) fn start(&self, files: &[&str]) -> Walpost {
         let line = self.block("walpost run").trim();
-        let named = line.replace("$NAME", &self.environment[1].1);
+        let named = line.replace("$NAME", &self.name);
         let said = format!("walpost run -w {}", files.join(" "));
         assert_eq!(named.replace('"', ""), said);
         let files = files.iter().map(|name| self.folder.join(name));

@@ -11,6 +11,7 @@ use crate::sink;
 use crate::support::command::{run, run_files};
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
+use crate::support::manual::{run_arguments, snippet};
 use crate::support::{Connector, Scene, Walpost, Worker, cleanup, consumer, random, wait};
 
 /// A worker file as Connect's distributed workers take it.
@@ -111,7 +112,11 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     let (mut scene, mut neighbour) = (Scene::new("takeover"), Scene::new("takeover"));
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
     let name = scene.name.clone();
-    let mut walpost = Walpost::start(&worker, &[]).allowing("invalid connector configuration");
+    let command = snippet("docs/high-availability.md", "walpost run -w");
+    let path = worker.write(&cleanup::folder("config"));
+    let files = [("connect-distributed.properties", path.to_str().unwrap())];
+    let mut walpost = Walpost::start_files(run_arguments(&command, &files), &[])
+        .allowing("invalid connector configuration");
     wait::until("the status topic is there", wait::SOON, || {
         let topic = worker.get("status.storage.topic");
         scene.kafka.topics().contains_key(topic)

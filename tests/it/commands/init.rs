@@ -55,6 +55,11 @@ pub(crate) fn start(scene: &Scene) -> Walpost {
     let path = file(scene);
     let path = path.to_str().unwrap();
     run_with(&["check", path], &[PASSWORD]).expect(0);
+    start_with(scene, vec![path.to_owned()])
+}
+
+/// Starts `walpost run ARGUMENTS` with the scene's own offsets topic, and waits until it streams.
+pub(crate) fn start_with(scene: &Scene, arguments: Vec<String>) -> Walpost {
     let topic = scene.offset_topic();
     let variables = [
         PASSWORD,
@@ -62,7 +67,7 @@ pub(crate) fn start(scene: &Scene) -> Walpost {
         ("CONNECT_OFFSET_STORAGE_TOPIC", &topic),
         ("CONNECT_OFFSET_STORAGE_PARTITIONS", "1"),
     ];
-    let mut walpost = Walpost::start_files(vec![path.to_owned()], &variables);
+    let mut walpost = Walpost::start_files(arguments, &variables);
     walpost.wait_streaming();
     walpost
 }

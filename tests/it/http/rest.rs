@@ -7,6 +7,7 @@ use base64::Engine as _;
 use serde_json::{Value, json};
 
 use crate::cluster::takeover::distributed;
+use crate::support::advice::paste;
 use crate::support::http::{self, Answer};
 use crate::support::manual::indented_block;
 use crate::support::plain::plain;
@@ -59,10 +60,15 @@ fn connectors_of_files_are_read_paused_stopped_and_restarted_but_not_changed() {
     assert_eq!(topics[&name]["topics"], json!([scene.topic("order")]));
     assert!(walpost.get("/").json()["kafka_cluster_id"].is_string());
 
-    assert_eq!(
-        send(&mut walpost, "PUT", &format!("{path}/pause"), "").status,
-        202
-    );
+    let port = walpost.port();
+    let sample = indented_block("docs/rest-api.md", "curl ")
+        .replace("localhost:8083", &format!("127.0.0.1:{port}"))
+        .replace("orders", &name);
+    let (list, pause) = sample.split_once('\n').unwrap();
+    let listed = paste(list, port).expect(0).json();
+    assert_eq!(listed[&name]["status"]["connector"]["state"], "RUNNING");
+    let pause = format!("{pause} -o /dev/null -w '%{{http_code}}'");
+    assert_eq!(paste(&pause, port).expect(0).stdout, "202");
     assert_eq!(states(&mut walpost, &name), is("PAUSED", &["PAUSED"]));
     assert_eq!(
         send(&mut walpost, "PUT", &format!("{path}/resume"), "").status,

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::{create_table, read};
 use crate::support::command::run_with;
 use crate::support::kafka::{Options, Secure};
+use crate::support::manual::{run_arguments, snippet};
 use crate::support::scene::file;
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Record, Scene, Tail, Walpost, cleanup, postgres, wait};
@@ -170,11 +171,10 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     );
     grant_documented_acls(&scene.kafka);
 
+    let command = snippet("docs/kafka.md", "walpost run -w");
     let start = |file: &str| {
-        Walpost::start_files(
-            vec!["-w".to_owned(), worker.clone(), file.to_owned()],
-            &ENVIRONMENT,
-        )
+        let files = [("worker.properties", worker.as_str()), ("shop.json", file)];
+        Walpost::start_files(run_arguments(&command, &files), &ENVIRONMENT)
     };
     let mut source = start(&source);
     source.wait_streaming();

@@ -6,6 +6,8 @@ use rustix::process::Signal;
 
 use crate::http::rest::send;
 use crate::support::command::run_files;
+use crate::support::connector::write_files;
+use crate::support::manual::{run_arguments, snippet};
 use crate::support::pause::Pauses;
 use crate::support::process::Walpost;
 use crate::support::{Kafka, Postgres, Scene, wait, weight};
@@ -23,7 +25,12 @@ fn a_standby_is_ready_and_takes_over_within_two_seconds_of_a_kill() {
     weight::heavy();
     let mut scene = Scene::new("standby");
     let mut tail = scene.tail("order");
-    let mut active = scene.start();
+    let command = snippet("docs/high-availability.md", "walpost run shop.json");
+    let mut arguments = write_files(&scene.worker(), &[&scene.connector()]);
+    let file = arguments.pop().unwrap();
+    arguments.extend(run_arguments(&command, &[("shop.json", &file)]));
+    let mut active = Walpost::start_files(arguments, &[]);
+    active.wait_streaming();
     let mut times = Vec::new();
     // The promise is about walpost, not about a machine that is busy with other tests: the best
     // of three counts.

@@ -62,7 +62,7 @@ fn verify_names_what_it_has_compared_and_its_advice_covers_the_same_rows() {
                 .collect()
         })
         .collect();
-    let [last_hour, six_hours, all] = commands.try_into().unwrap();
+    let [last_hour, six_hours, all]: [Vec<&str>; 3] = commands.try_into().unwrap();
     for (lost, words) in [(3, all), (5, six_hours)] {
         outbox.lose(lost..=lost);
         outbox.deliver(lost + 1..=lost + 1);
