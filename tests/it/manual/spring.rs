@@ -9,7 +9,7 @@ use crate::support::cleanup::{self, Service};
 use crate::support::command::run;
 use crate::support::plain::plain;
 use crate::support::postgres::{PASSWORD, USER};
-use crate::support::{Scene, services, wait};
+use crate::support::{Scene, services, wait, weight};
 
 const PAGE: &str = "docs/orms.md";
 
@@ -137,6 +137,8 @@ fn printed(scene: &mut Scene, seq: i64, event: &str) -> String {
 
 #[test]
 fn hibernate_locks_before_it_inserts_and_the_listener_gets_each_record() {
+    // Each start of Spring keeps a core busy for ten seconds.
+    weight::heavy();
     let mut scene = fresh();
     init(&scene, &["--install", "--cleanup", "7d"]).expect(0);
     scene.sql(TABLES);
