@@ -161,23 +161,22 @@ fn an_image_is_built_from_all_that_the_binary_is_made_of() {
         .lines()
         .filter_map(|line| line.strip_prefix('!'))
         .collect();
-    // rustc lists the files that it has read beside the output of each compilation.
+    // rustc lists the files that it has read beside its output. Unit tests and linters read more, but yield no library.
     let builds = Path::new(env!("CARGO_BIN_EXE_walpost")).with_file_name("build/walpost");
-    let made_of: String = fs::read_dir(builds)
-        .unwrap()
-        .filter_map(|build| {
-            let build = build.unwrap();
-            let list = format!("out/walpost-{}.d", build.file_name().display());
-            fs::read_to_string(build.path().join(list)).ok()
-        })
-        .collect();
+    let mut made_of = String::new();
+    for build in fs::read_dir(builds).unwrap() {
+        let build = build.unwrap();
+        let name = format!("walpost-{}", build.file_name().display());
+        let output = build.path().join("out");
+        if output.join(format!("lib{name}.rlib")).exists() {
+            made_of += &fs::read_to_string(output.join(format!("{name}.d"))).unwrap();
+        }
+    }
     let sources: BTreeSet<PathBuf> = made_of
         .split_whitespace()
         .filter_map(|path| root.join(path).canonicalize().ok())
         .filter_map(|path| Some(path.strip_prefix(root).ok()?.to_owned()))
         .filter(|path| root.join(path).is_file() && !path.starts_with("target"))
-        // What a linter has read beside them.
-        .filter(|path| path != Path::new("clippy.toml"))
         .collect();
     assert!(sources.len() > 100, "cargo names the sources: {sources:?}");
     for source in sources {
