@@ -99,11 +99,7 @@ fn the_named_lines_keep_the_records_of_the_predecessor() {
             "event.converting.failure.handling.mode=warn"
         ]
     );
-    let mut edited = file;
-    for line in lines(&of_takeover) {
-        let (property, value) = line.split_once('=').unwrap();
-        edited = edited.set(property, value);
-    }
+    let edited = file.set_lines(&lines(&of_takeover).join("\n"));
     assert_eq!(notices(&scene, &edited), [""; 0], "with the lines");
     let mut walpost = Walpost::start(&scene.worker(), &[&edited])
         .allowing("TOAST value")

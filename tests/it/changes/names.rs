@@ -25,8 +25,7 @@ fn follow_stop(scene: &mut Scene, mut connector: Connector, text: &str) -> Conne
     walpost.expect_exit(2, &[text]);
     wait_for_disconnect(scene.client());
     if let Some(step) = Step::logged_in(&exit_message(&mut walpost)).first() {
-        let (property, value) = step.text.split_once('=').unwrap();
-        connector = connector.set(property, value);
+        connector = connector.set_lines(&step.text);
     }
     connector
 }

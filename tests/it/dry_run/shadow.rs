@@ -128,8 +128,7 @@ fn its_remedy_for_a_missing_trace_header_works() {
     let report = run.report(3);
     let remedy = report["differences"][0]["remedy"].as_str().unwrap();
     let setting = remedy.strip_prefix("set ").unwrap();
-    let (property, value) = setting.split_once('=').unwrap();
-    let corrected = scene.connector().set(property, value);
+    let corrected = scene.connector().set_lines(setting);
     let run = shadow(&scene, &corrected, "--events 1 --grace 2m");
     scene.event("k", 2);
     assert_eq!(counts(&run.report(0)), [1, 0, 0, 0]);

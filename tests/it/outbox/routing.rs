@@ -357,8 +357,7 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
     run_files(&["check"], &scene.worker(), &[&strict])
         .expect(4)
         .says(&["may be older than the column", &step.text]);
-    let (property, value) = step.text.split_once('=').unwrap();
-    let lenient = strict.set(property, value);
+    let lenient = strict.set_lines(&step.text);
     let mut walpost = Walpost::start(&scene.worker(), &[&lenient]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");

@@ -69,8 +69,7 @@ fn a_backlog_for_a_distant_partition_gets_a_note_that_auto_removes() {
     walpost.stop();
     assert_eq!(walpost.log().matches(CODE).count(), 1);
 
-    let (name, value) = SETTING.split_once('=').unwrap();
-    let mut walpost = start_with_backlog(&mut scene, &gateway, &connector.set(name, value));
+    let mut walpost = start_with_backlog(&mut scene, &gateway, &connector.set_lines(SETTING));
     let position = scene.position();
     scene.wait_confirmed(position);
     let status = walpost.get("/status").json();

@@ -435,8 +435,7 @@ fn a_sink_gives_up_its_queue_only_without_blocked_keys_or_without_ordering() {
     let mut refused = Walpost::start_files(files.clone(), &[]).allowing("errors.tolerance");
     let steps = steps_after_exit(&mut refused, 2, &[BLOCKED]);
     it.expect("A", "");
-    let (property, value) = steps[0].text.split_once('=').unwrap();
-    it.connector = strict.clone().set(property, value);
+    it.connector = strict.clone().set_lines(&steps[0].text);
     it.connector
         .write(Path::new(files.last().unwrap()).parent().unwrap());
     let mut walpost = it.start();

@@ -177,8 +177,7 @@ fn a_sink_that_stops_at_a_numeric_date_names_the_mode_for_text() {
     arguments.extend(files.iter().map(String::as_str));
     arguments.push(&skip);
     run(&arguments).expect(0);
-    let (property, value) = ADVICE.split_once('=').unwrap();
-    let source = source.set(property, value);
+    let source = source.set_lines(ADVICE);
     let mut walpost = Walpost::start(&worker, &[&source, &copy]);
     walpost.wait_ready();
     let url = format!("http://127.0.0.1:{}", walpost.port());

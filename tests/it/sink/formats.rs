@@ -42,8 +42,7 @@ fn a_new_converter_of_the_source_stops_the_sink_until_its_steps_are_taken() {
     assert!(!checked.text().contains("PRIVATE"));
 
     for step in Step::logged_in(&exit_message(&mut walpost)) {
-        let (property, value) = step.text.split_once('=').unwrap();
-        connector = connector.set(property, value);
+        connector = connector.set_lines(&step.text);
     }
     let mut walpost = Walpost::start(&worker, &[&connector]);
     expect_effects(&mut scene, 2);

@@ -49,8 +49,7 @@ fn delivers_after_step(scene: &mut Scene, connector: &Connector, setting: &str) 
     let texts: Vec<&str> = steps.iter().map(|step| step.text.as_str()).collect();
     assert_eq!(texts, [setting]);
 
-    let (property, value) = setting.split_once('=').unwrap();
-    let changed = connector.clone().set(property, value);
+    let changed = connector.clone().set_lines(setting);
     let mut walpost =
         Walpost::start(&scene.worker(), &[&changed]).allowing_codes(&["postgres_tls_fallback"]);
     walpost.wait_ready();

@@ -83,8 +83,7 @@ fn keys_stay_in_their_partitions_when_their_topic_grows() {
             .without("migration.strategy")
             .without("migration.snapshot.max.rows");
         for step in Step::listed_in(&note) {
-            let (property, value) = step.text.split_once('=').unwrap();
-            site.connector = site.connector.clone().set(property, value);
+            site.connector = site.connector.clone().set_lines(&step.text);
         }
         let files = write_files(&site.worker, &[&site.connector]);
         start_and_follow(&mut site, files);

@@ -137,10 +137,7 @@ fn a_poison_event_is_kept_and_replayed() {
     outbox.spawn().expect_exit(4, &["is too large"]);
 
     let settings = sample(PAGE, "properties").replace("shop", &outbox.scene.name);
-    for line in settings.trim().lines() {
-        let (property, value) = line.trim().split_once('=').unwrap();
-        outbox = outbox.set(property, value);
-    }
+    outbox.connector = outbox.connector.set_lines(&settings);
     let mut walpost = page.start(2, &outbox);
     page.run(3, &outbox);
     outbox.catch_up();
